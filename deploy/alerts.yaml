@@ -125,7 +125,27 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses writes because it has no memory left"
-          description: "There is nothing that it may evict. Set a TTL on keys, allow eviction, add nodes, or raise max_memory."
+          description: "There is nothing that it may evict. Name the databases that hold only a cache in `cache`, delete keys, add nodes, or raise max_memory."
+      - alert: QuorateKeptKeysFillMemory
+        expr: quorate_kept_memory_percent >= 80
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Kept keys take {{ $value }} % of the memory of {{ $labels.instance }}"
+          description: "When it is full, writes get OOM. Name the databases that hold only a cache in `cache`, delete keys, add nodes, or raise max_memory."
+      - alert: QuorateCannotSave
+        expr: quorate_log_failing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its log"
+          description: "Free or mend the disk of its data_dir. If most homes of a key cannot save it, producers get MISCONF."
+      - alert: QuoratePartitionsLost
+        expr: quorate_last_loss_timestamp_seconds > 0 and time() - quorate_last_loss_timestamp_seconds < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "Partitions of {{ $labels.instance }} came back empty at {{ $value | humanizeTimestamp }}"
+          description: "If they held more than a cache, import the last backup before that."
       - alert: QuorateValueNearLimit
         expr: quorate_largest_value_percent >= 80
         for: 1m

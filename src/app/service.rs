@@ -634,6 +634,10 @@ impl NodeFacts for Facts {
         &self.status.restart
     }
 
+    fn last_loss(&self) -> Option<Millis> {
+        self.status.last_loss().map(|(at, _)| at)
+    }
+
     fn policy(&self) -> &RingPolicy {
         &self.status.policy
     }

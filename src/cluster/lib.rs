@@ -3,6 +3,7 @@
 //! No request of a client passes through here; that is `node`.
 
 pub mod anti_entropy;
+pub mod backup;
 pub mod change;
 pub mod epoch;
 pub mod image;

@@ -126,7 +126,7 @@ pub use self::shown::{Part, Show, Shown};
 pub use self::shown_entries::ShownEntries;
 
 pub use self::state::content_version::{Sighting, is_unchanged};
-pub use self::state::decision::{committed_writes, decided_number};
+pub use self::state::decision::{committed_writes, decided_number, writes_so_far};
 pub use self::state::held::{Held, Staged, StepReply, Write, WrittenValue};
 pub use self::state::known::Known;
 pub use self::state::locks::Step;
@@ -225,6 +225,13 @@ pub enum DataCommand<'a> {
 pub enum RingCommand<'a> {
     /// `SCAN`, `KEYS`, `RANDOMKEY`
     Keys(KeysQuery<'a>),
+    /// `QUORATE EXPORT MOMENT`
+    Backup {
+        /// Where the backup goes on; `0` begins one.
+        cursor: &'a [u8],
+        /// The pattern of the keys.
+        pattern: &'a [u8],
+    },
     /// `QUORATE EXPORT`
     Export {
         /// As for `SCAN`.
@@ -580,6 +587,7 @@ impl RingCommand<'_> {
             | Self::DatabaseSize
             | Self::Channels(_)
             | Self::Export { .. }
+            | Self::Backup { .. }
             | Self::TransferFacts => false,
         }
     }

@@ -92,6 +92,8 @@ impl Store {
         if packed.is_value() && !no_change {
             let before = Held::of(packed);
             let share_before = self.share(key.hash, packed.record());
+            self.moments
+                .before_change(key, Some(packed), expiry.version.hlc);
             let replaced = self.unsaved.replaced(key, packed);
             let place = slab.restamp(slot.place(), |held| {
                 let changed = RecordRef { expiry, ..held };

@@ -165,6 +165,7 @@ impl Store {
         self.flushes.is_any.store(true, Ordering::Release);
         if is_news && self.keys() > 0 {
             self.unsaved.on_dropped();
+            self.moments.end_all();
         }
         is_news
     }
@@ -214,6 +215,7 @@ impl Store {
         });
         if !lost.is_empty() {
             self.unsaved.on_dropped();
+            self.moments.end_all();
             let epoch = group.digests.epoch();
             self.recount(group, epoch);
             self.tidy(group);

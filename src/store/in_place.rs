@@ -47,6 +47,7 @@ impl Store {
         slot.add_use();
         let place = slot.place();
         let before = Held::of(packed);
+        self.moments.before_change(key, Some(packed), version.hlc);
         let replaced = self.unsaved.replaced(key, packed);
         let Some(entries) = group.slab.swap_entries(place, None) else {
             return false;

@@ -23,6 +23,7 @@ mod largest;
 mod listing;
 mod log_entry;
 mod merge;
+mod moments;
 mod observed;
 mod packed;
 mod prefetch;
@@ -67,6 +68,7 @@ pub use largest::LargestValues;
 pub use listing::ListedKey;
 pub use log_entry::{LogEntry, base_name};
 pub use merge::Merge;
+pub use moments::{MomentPage, Moments};
 pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
 pub use prefetch::PrefetchedHashes;
@@ -93,6 +95,8 @@ pub struct Store {
     pub flushes: Arc<HeldFlushes>,
     /// The changes that wait for the write log.
     pub unsaved: Unsaved,
+    /// What backups need of earlier records.
+    pub moments: Moments,
     /// The newest digest epoch that any group was advanced to.
     epoch: AtomicU64,
     keys: AtomicU64,
@@ -161,6 +165,7 @@ impl Store {
             groups: GatedGroups::default(),
             flushes: Arc::default(),
             unsaved: Unsaved::default(),
+            moments: Moments::default(),
             epoch: AtomicU64::new(0),
             keys: AtomicU64::new(0),
             tombstones: AtomicU64::new(0),
@@ -397,6 +402,8 @@ impl Store {
         let rehash = |slot: &Slot| table_hash(self.hasher.hash(slab.get(slot.place()).key()));
         let (changed, place, replaced) = match table.entry(table_hash(key.hash), is_key, rehash) {
             Entry::Vacant(vacant) => {
+                self.moments
+                    .before_change(key, None, record.stamp().newest().hlc);
                 if let Some(purges) = purges.as_ref().filter(|all| all.keeps_out(key, &arriving)) {
                     let by = Prior::of(purges.floor(key.partition));
                     return Applied::Superseded { by };
@@ -428,6 +435,8 @@ impl Store {
             }
             Entry::Occupied(mut occupied) => {
                 let held = slab.get(occupied.get().place());
+                self.moments
+                    .before_change(key, Some(held), record.stamp().newest().hlc);
                 let replaced = arriving
                     .replaced
                     .take()

@@ -33,7 +33,7 @@ fn a_full_cache_keeps_fresh_locks_counters_and_sessions() {
         Some(_) => ("max_memory=128MiB", 350, 150),
         None => ("max_memory=64MiB", 120, 50),
     };
-    let cluster = Cluster::start_for_load(3, &[memory, LOAD_TIMEOUT]);
+    let cluster = Cluster::start_for_load(3, &[memory, "cache=all", LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
     let fill = |connection: &mut Connection, step: usize| {
         send(

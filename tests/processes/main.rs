@@ -16,6 +16,7 @@ mod failover;
 mod history;
 mod idle;
 mod join;
+mod keeping;
 mod leases;
 mod limits;
 mod memory;

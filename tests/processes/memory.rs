@@ -99,7 +99,7 @@ fn a_full_node_stays_within_its_limit_and_serves_on() {
 #[test]
 #[ignore = "slow: real processes"]
 fn full_nodes_evict_the_same_keys_and_take_every_write() {
-    let cluster = Cluster::start_for_load(3, &["max_memory=96MiB", LOAD_TIMEOUT]);
+    let cluster = Cluster::start_for_load(3, &["max_memory=96MiB", "cache=all", LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
     for key in 0..300 {
         let mut pipeline = redis::pipe();
@@ -221,7 +221,7 @@ fn the_uses_of_memory_add_up_to_the_resident_size() {
 #[test]
 #[ignore = "slow: real processes"]
 fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
-    let cluster = Cluster::start_for_load(3, &["max_memory=128MiB"]);
+    let cluster = Cluster::start_for_load(3, &["max_memory=128MiB", "cache=all"]);
     let limit = cluster.metric(0, "quorate_memory_limit_bytes").unwrap();
     // Copies differ while they are written, and while they are evicted.
     let written = AtomicUsize::new(0);
@@ -272,7 +272,7 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
 #[test]
 #[ignore = "slow: real processes"]
 fn values_from_other_homes_do_not_take_the_memory_of_a_node() {
-    let cluster = Cluster::start_for_load(4, &["max_memory=128MiB", LOAD_TIMEOUT]);
+    let cluster = Cluster::start_for_load(4, &["max_memory=128MiB", "cache=all", LOAD_TIMEOUT]);
     let () = cluster.connect(0).set("long", vec![b'v'; 100_000]).unwrap();
     let is_home = |node: &usize| cluster.metric(*node, "quorate_store_keys") == Some(1);
     eventually("all homes hold it", PATIENCE, || {
@@ -443,7 +443,12 @@ fn assert_peak_is_within_the_limit(cluster: &Cluster, node: usize) {
 fn short_commands_do_not_take_much_memory() {
     let cluster = Cluster::start(
         1,
-        &["max_memory=128MiB", "max_value_bytes=1MiB", LONG_TIMEOUT],
+        &[
+            "max_memory=128MiB",
+            "max_value_bytes=1MiB",
+            "cache=all",
+            LONG_TIMEOUT,
+        ],
     );
     let mut connection = cluster.connect(0);
     let id: u64 = redis::cmd("CLIENT")
@@ -603,7 +608,7 @@ fn a_node_that_may_evict_nothing_says_so_until_its_policy_is_changed() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_full_node_estimates_its_hit_ratio_with_other_limits() {
-    let cluster = Cluster::start_for_load(1, &["max_memory=96MiB", LOAD_TIMEOUT]);
+    let cluster = Cluster::start_for_load(1, &["max_memory=96MiB", "cache=all", LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
     let rng = quorate::env::SeededRng::from_seed(1);
     eventually("more memory would give more hits", RETURNED_WITHIN, || {

@@ -5,6 +5,9 @@
 #   member: it holds a share of the data, and there is no StatefulSet.
 layout: proxy
 
+# The databases whose keys may be evicted, such as [1, 2], or "all". Other keys are kept, and logged to the members' volumes.
+cache: ""
+
 # The name in all certificates.
 cluster: quorate
 
@@ -68,14 +71,16 @@ members:
   replicas: 3
   # false lets members share a host, as they must in a cluster with fewer hosts than members.
   onePerHost: true
-  # Members save their data to a volume when they stop, and stay in the ring. Choose this when you install.
+  # Members save their data to a volume, and stay in the ring when they stop. Choose this when you install.
   persistence:
-    enabled: false
-    # At least twice the memory.
+    # auto: true for a new installation; an upgrade keeps what is there. With plain `helm template`, choose yourself.
+    # Without volumes, set `cache: all` or `settings.persist: "off"`.
+    enabled: auto
+    # At least three times the memory.
     size: 4Gi
     # Empty: the default class.
     storageClassName: ""
-    # How long saving may take (shutdown_timeout). The grace period is at least five times this.
+    # How long the saving of cache keys may take (shutdown_timeout). The grace period is at least five times this.
     saveSeconds: 60
     # These override `settings` on all nodes, so that the ring does not give up a member that will be back.
     settings:

@@ -1,13 +1,16 @@
-//! A directory of dated exports, of which the newest are kept.
+//! A directory of dated exports. The newest are kept, and so is the last one before each loss.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use super::files::Compression;
+use super::files::{Compression, SavedKeys};
+use super::key_copy::SizeLimits;
 use quorate_core::model::Millis;
 use quorate_net::utc_text;
 
@@ -27,17 +30,33 @@ pub(super) fn next_path(
         Some(Compression::Gzip) => ".gz",
         None => "",
     };
-    Ok(dir.join(format!(
-        "{PREFIX}{}.resp{suffix}",
-        utc_text(now).replace(['-', ':'], "")
-    )))
+    Ok(dir.join(format!("{}.resp{suffix}", stem(now))))
 }
 
-/// An export has succeeded: notes the time, and removes all but so many, and what killed exports have left.
-pub(super) fn on_success(newest: &Path, keep: usize, now: Millis) -> anyhow::Result<()> {
+fn stem(time: Millis) -> String {
+    format!("{PREFIX}{}", utc_text(time).replace(['-', ':'], ""))
+}
+
+/// An export that has just succeeded.
+#[derive(Clone, Copy)]
+pub(super) struct Newest<'a> {
+    pub(super) path: &'a Path,
+    pub(super) keys: u64,
+    /// When the ring last knew of a loss.
+    pub(super) last_loss: Option<Millis>,
+}
+
+/// Notes the time, and removes all but so many exports, and what killed ones have left. Returns those that are held because of
+/// a loss.
+pub(super) fn on_success(
+    export: Newest<'_>,
+    keep: usize,
+    now: Millis,
+) -> anyhow::Result<Vec<PathBuf>> {
+    let newest = export.path;
     let dir = newest.parent().unwrap_or(newest);
-    note_time(dir, now).with_context(|| format!("cannot write {STATUS_FILE}"))?;
     let mut earlier = Vec::new();
+    let mut held = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path
@@ -51,14 +70,61 @@ pub(super) fn on_success(newest: &Path, keep: usize, now: Millis) -> anyhow::Res
             }
         } else if is_dated(&path) && path != newest {
             earlier.push(path);
+        } else if is_held(&path) {
+            held.push(path);
         }
     }
     earlier.sort_unstable();
+    let precedes_loss = |path: &mut PathBuf| {
+        export
+            .last_loss
+            .is_some_and(|loss| *path < dir.join(stem(loss.saturating_add(Duration::from_secs(1)))))
+            || count_keys(path).is_ok_and(|before| export.keys < before.div_ceil(2))
+    };
+    // One that was held since is the newest of those before this export.
+    if held.iter().max() < earlier.last()
+        && let Some(path) = earlier.pop_if(precedes_loss)
+    {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let new = dir.join(name.replacen("Z.", HELD, 1));
+        fs::rename(&path, &new).with_context(|| format!("cannot rename {}", path.display()))?;
+        held.push(new);
+    }
+    note_time(dir, now, held.len()).with_context(|| format!("cannot write {STATUS_FILE}"))?;
     earlier
         .iter()
         .rev()
         .skip(keep.saturating_sub(1))
-        .try_for_each(|path| remove(path))
+        .try_for_each(|path| remove(path))?;
+    held.sort_unstable();
+    Ok(held)
+}
+
+/// A line for each backup in a directory. `None`: it has none, or is no directory.
+pub(super) fn listing(dir: &Path) -> Option<String> {
+    let paths = fs::read_dir(dir)
+        .ok()?
+        .filter_map(|entry| Some(entry.ok()?.path()));
+    let paths = BTreeSet::from_iter(paths.filter(|path| is_dated(path) || is_held(path)));
+    let lines = paths.iter().map(|path| match count_keys(path) {
+        Ok(keys) => format!("  {}: {keys} keys", path.display()),
+        Err(error) => format!("  {}: {error:#}", path.display()),
+    });
+    Some(Vec::from_iter(lines).join("\n")).filter(|text| !text.is_empty())
+}
+
+fn count_keys(path: &Path) -> anyhow::Result<u64> {
+    let mut count = 0;
+    SavedKeys::open(path)?.read(SizeLimits::equal(usize::MAX), &mut |_| {
+        count += 1;
+        Ok(())
+    })?;
+    Ok(count)
+}
+
+fn is_held(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.contains(HELD) && is_dated(Path::new(&name.replacen(HELD, "Z.", 1)))
 }
 
 fn remove(path: &Path) -> anyhow::Result<()> {
@@ -67,9 +133,14 @@ fn remove(path: &Path) -> anyhow::Result<()> {
 
 /// Writes the time of the last complete export into `dir`, in the text format of Prometheus, which its node exporter passes
 /// on.
-fn note_time(dir: &Path, now: Millis) -> anyhow::Result<()> {
+fn note_time(dir: &Path, now: Millis, held: usize) -> anyhow::Result<()> {
     const NAME: &str = "quorate_export_last_success_timestamp_seconds";
+    const HELD_NAME: &str = "quorate_export_held_backups";
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    writeln!(
+        file,
+        "# HELP {HELD_NAME} Backups from before a loss of keys\n# TYPE {HELD_NAME} gauge\n{HELD_NAME} {held}"
+    )?;
     writeln!(
         file,
         "# HELP {NAME} When the last export was complete\n# TYPE {NAME} gauge\n{NAME} {}",
@@ -93,6 +164,8 @@ fn is_dated(path: &Path) -> bool {
 }
 
 const PREFIX: &str = "quorate-";
+/// In the name of an export that is held, in place of the end of its time.
+const HELD: &str = "Z.before-loss.";
 const STATUS_FILE: &str = "last-success.prom";
 
 #[cfg(test)]
@@ -110,7 +183,16 @@ mod tests {
             let path =
                 next_path(dir.path(), Some(Compression::Zstd), Millis(second * 1_000)).unwrap();
             fs::write(&path, "").unwrap();
-            on_success(&path, 2, Millis(second * 1_000)).unwrap();
+            on_success(
+                Newest {
+                    path: &path,
+                    keys: 0,
+                    last_loss: None,
+                },
+                2,
+                Millis(second * 1_000),
+            )
+            .unwrap();
         }
         let mut names = Vec::from_iter(
             fs::read_dir(dir.path())

@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 
-use super::backups;
 use super::files::{Compression, Destination, ExportWriter, is_standard_output};
 use super::key_copy::{Scanned, SizeLimits};
 use super::login::NodeAccess;
 use super::progress::TransferProgress;
 use super::ring_watch::RingWatch;
 use super::scope::{Scope, quoted};
+use super::server::RespClient;
 use super::source::LiveSource;
+use super::{backups, moment};
+use quorate_core::model::Millis;
 use quorate_core::text::Escaping;
 use quorate_env::{Clock, SystemClock};
 
@@ -22,7 +24,7 @@ use quorate_env::{Clock, SystemClock};
 #[derive(Debug, Args)]
 #[command(
     after_help = "The file holds Redis commands: load it with `quorate import` or `redis-cli --pipe`. It appears only \
-    when it is complete. It is not a snapshot of one moment: each key is read at its own time.\n\nExamples:\n  \
+    when it is complete. It holds the keys as they were at one moment, while writers go on.\n\nExamples:\n  \
     quorate export cache.resp\n  quorate export cache.resp.zst --compress\n  \
     quorate export /var/backups/quorate --compress --keep 7\n  \
     quorate export - --match 'session:*' --node 127.0.0.1:7380 | redis-cli --pipe"
@@ -71,19 +73,54 @@ pub fn export(args: &ExportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     } else {
         TransferProgress::new(out)
     };
-    // Not as an I/O error: a closed pipe would end the program as a success.
-    let evicted = write_file(args, &file, compression, &mut progress)
-        .map_err(|error| anyhow!("cannot export to {name}: {error:#}"))?;
-    if let Some(keep) = args.keep {
-        backups::on_success(&file, keep.into(), SystemClock.wall())?;
-    }
+    let mut tries_left = if file.is_file() || !file.exists() && !is_standard_output(&file) {
+        TRIES_MAX
+    } else {
+        1
+    };
+    let exported = loop {
+        tries_left -= 1;
+        (progress.copied, progress.computed) = (0, 0);
+        match write_file(args, &file, compression, &mut progress) {
+            Err(error) if tries_left > 0 && moment::is_lost(&error) => {
+                progress.print(&format!("beginning again: {error:#}"))?
+            }
+            // Not as an I/O error: a closed pipe would end the program as a success.
+            written => {
+                break written.map_err(|error| anyhow!("cannot export to {name}: {error:#}"))?;
+            }
+        }
+    };
     progress.finish(&format!("exported {} keys to {name}", progress.copied))?;
-    if evicted > 0 {
-        progress.print(&format!(
-            "warning: the cluster is full, and its nodes have evicted keys {evicted} times meanwhile; the export may lack those keys"
-        ))?;
+    if !exported.is_of_moment {
+        progress.print("warning: each key was read at its own time: one moment needs all members upgraded, and QUORATE EXPORT allowed")?;
     }
+    if let Some(keep) = args.keep {
+        let newest = backups::Newest {
+            path: &file,
+            keys: progress.copied,
+            last_loss: exported.last_loss,
+        };
+        for path in backups::on_success(newest, keep.into(), SystemClock.wall())? {
+            progress.print(&format!(
+                "warning: {} is from before a loss of keys, and stays until you delete it",
+                path.display()
+            ))?;
+        }
+    }
+    ensure!(
+        exported.evicted == 0,
+        "{name} has all kept keys, but may lack cache keys: the nodes have evicted keys {} times meanwhile",
+        exported.evicted
+    );
     Ok(())
+}
+
+/// What was seen of the ring during an export.
+struct Exported {
+    is_of_moment: bool,
+    evicted: u64,
+    last_loss: Option<Millis>,
 }
 
 /// Why the name of the file suggests another format than it gets.
@@ -104,37 +141,53 @@ fn false_promise(file: &Path, compression: Option<Compression>) -> Option<&'stat
     }
 }
 
-/// Returns how many evictions there were meanwhile.
 fn write_file(
     args: &ExportArgs,
     path: &Path,
     compression: Option<Compression>,
     progress: &mut TransferProgress<'_>,
-) -> anyhow::Result<u64> {
+) -> anyhow::Result<Exported> {
     let scope = Scope::new(args.pattern.as_encoded_bytes(), None)?;
     let login = args.node.login()?;
     let source = LiveSource::connect(&login, None)?;
     let mut ring = RingWatch::begin(&login, &scope)?;
     let mut file = ExportWriter::new(Destination::create(path, compression)?)?;
     progress.begin(source.keys(&scope));
-    source.read(
-        &scope,
-        SizeLimits::equal(usize::MAX),
-        &mut |scanned| match scanned {
-            Scanned::Copy(copy) => file.add(&copy).map(|()| progress.on_copied()),
-            Scanned::Computed(_) => {
-                progress.computed += 1;
-                Ok(())
-            }
-            Scanned::Unread(what) | Scanned::Unsearched(what) => bail!("it would lack {what}"),
-            Scanned::Skipped {
-                database,
-                key,
-                reason,
-            } => bail!("{}: {reason}", quoted(database, &key)),
-        },
-    )?;
+    let mut visit = |scanned| match scanned {
+        Scanned::Copy(copy) => file.add(&copy).map(|()| progress.on_copied()),
+        Scanned::Computed(_) => {
+            progress.computed += 1;
+            Ok(())
+        }
+        Scanned::Unread(what) | Scanned::Unsearched(what) => bail!("it would lack {what}"),
+        Scanned::Skipped {
+            database,
+            key,
+            reason,
+        } => bail!("{}: {reason}", quoted(database, &key)),
+    };
+    let mut node = RespClient::connect(&login)?;
+    let cursor = moment::begin(&mut node, &scope)?;
+    let is_of_moment = cursor.is_some();
+    match cursor {
+        Some(cursor) => moment::read(&mut node, cursor, &scope, &mut visit)?,
+        None => source.read(&scope, SizeLimits::equal(usize::MAX), &mut visit)?,
+    }
     ring.look()?;
+    if let Some(loss) = ring.history.loss.filter(|_| !is_of_moment) {
+        return Err(loss.into());
+    }
     file.finish()?.finish()?;
-    Ok(ring.history.evicted)
+    let last_loss = node
+        .info_text("last_loss_ms")
+        .and_then(|ms| ms.parse().ok())
+        .map(Millis);
+    Ok(Exported {
+        is_of_moment,
+        evicted: ring.history.evicted,
+        last_loss,
+    })
 }
+
+/// How often a moment is tried, if the file can be begun again.
+const TRIES_MAX: u8 = 3;

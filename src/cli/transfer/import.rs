@@ -108,11 +108,10 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         "imported {} keys, {} skipped, {} already expired",
         progress.copied, progress.skipped, progress.expired
     ))?;
-    if evicted > 0 {
-        progress.print(
-            "warning: the cluster is full and has evicted keys; raise max_memory to keep them all",
-        )?;
-    }
+    ensure!(
+        evicted == 0,
+        "the cluster is full and has evicted keys: raise max_memory to keep them all"
+    );
     Ok(())
 }
 
@@ -134,7 +133,7 @@ fn checked_files(
 }
 
 /// Opens a file, and reads it to its end.
-fn checked_file(
+pub(super) fn checked_file(
     path: &Path,
     limit: SizeLimits,
     visit: &mut Visit<'_>,
@@ -145,6 +144,9 @@ fn checked_file(
         path.exists() || !name.contains([':', '@']),
         "the source is neither a file nor a URL such as redis://HOST:PORT"
     );
+    if let Some(list) = super::backups::listing(path) {
+        anyhow::bail!("{name} is a directory of backups: name one of them\n{list}");
+    }
     let name = if name == "-" { "standard input" } else { &name };
     let refused = || format!("nothing was imported from {name}");
     let file = SavedKeys::open(path).with_context(refused)?;

@@ -11,6 +11,7 @@ mod follow;
 mod import;
 mod key_copy;
 mod login;
+mod moment;
 mod progress;
 mod ring_history;
 mod ring_watch;

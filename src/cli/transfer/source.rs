@@ -54,7 +54,11 @@ impl LiveSource {
 
     /// For each primary, a number that changes with each write, as of its last `INFO`.
     pub(super) fn changes(&self) -> Vec<Option<usize>> {
-        let count = |server: &Server| server.client.info_number("rdb_changes_since_last_save");
+        let count = |server: &Server| {
+            ["total_writes", "rdb_changes_since_last_save"]
+                .into_iter()
+                .find_map(|field| server.client.info_number(field))
+        };
         self.servers.iter().map(count).collect()
     }
 

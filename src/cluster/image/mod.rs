@@ -381,6 +381,11 @@ impl Restart {
         }
     }
 
+    /// Whether this node has had a data directory before this start.
+    pub(crate) const fn has_run_before(&self) -> bool {
+        self.last_incarnation > 0
+    }
+
     /// Sets what is saved.
     pub fn set_persist(&self, persist: Persist) {
         *lock(&self.persist) = persist;

@@ -157,6 +157,9 @@ pub struct Details {
     /// Whether the node's disk refuses the write log.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cannot_save: bool,
+    /// When partitions of the node last came back with too few of their copies, in civil time, and how many have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_loss: Option<(Millis, usize)>,
     /// Which keys the node may evict.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_rules: Option<CacheRules>,
@@ -332,6 +335,7 @@ impl Load {
             || state(self) != state(other)
             || self.details.settings != other.details.settings
             || self.details.kept_percent != other.details.kept_percent
+            || self.details.last_loss != other.details.last_loss
             || self.details.collections != other.details.collections
             || self.details.largest_percent.is_some() != other.details.largest_percent.is_some()
     }

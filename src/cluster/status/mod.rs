@@ -168,6 +168,7 @@ impl NodeStatus {
                 is_nearly_full: self.replica.headroom().is_limited(),
                 is_full: self.replica.refuses_producers(),
                 cannot_save: self.replica.cannot_save(),
+                last_loss: self.own_loss(),
                 kept_percent: self
                     .replica
                     .measure_kept()
@@ -193,6 +194,23 @@ impl NodeStatus {
             is_syncing: self.syncing_partitions() > 0,
             missing: self.partition_counts().missing,
         }
+    }
+
+    /// See [`Details::last_loss`].
+    #[must_use]
+    pub fn own_loss(&self) -> Option<(Millis, usize)> {
+        let (at, partitions) = self.replica.last_loss()?;
+        Some((self.env.clock.lead().to_civil(at), partitions))
+    }
+
+    /// The latest loss that any node reports.
+    #[must_use]
+    pub fn last_loss(&self) -> Option<(Millis, usize)> {
+        let loads = self.membership.loads().into_values();
+        loads
+            .filter_map(|load| load.details.last_loss)
+            .chain(self.own_loss())
+            .max()
     }
 
     /// The reachable members whose kept keys take most of their memory, the fullest first.

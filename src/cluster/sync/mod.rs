@@ -52,7 +52,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use self::buckets::REQUEST_BYTES_MAX;
 use self::received_pages::{Copied, PageOutcome, Storing};
@@ -256,6 +256,13 @@ impl Copying {
         }
         let has_every_home = self.is_next && self.others.is_subset(&self.complete);
         has_replaced || has_every_home || (is_known && (has_all || self.complete.len() >= needed))
+    }
+
+    /// Whether copying the partition is done only because there is nothing else to copy, so that writes may be missing.
+    fn may_lack_writes(&self, n: u8) -> bool {
+        !self.is_next
+            && self.sources_min.is_none()
+            && self.complete.len() < sources_needed(n).min(self.others.len()).max(1)
     }
 
     fn has_all_homes(&self) -> bool {
@@ -487,8 +494,22 @@ impl SyncTask {
                 .replica
                 .set_copied(partition, copying.begun, self.node.env.clock.wall())
             {
-                if !copying.others.is_empty() && copying.complete.is_empty() {
-                    debug!(partition = partition.0, "no other home was complete either");
+                let has_run = self
+                    .restart
+                    .as_ref()
+                    .is_some_and(|restart| restart.has_run_before());
+                if has_run
+                    && copying.may_lack_writes(self.n)
+                    && copying.complete.is_disjoint(&progress.proven)
+                    && progress.collected.is_none()
+                {
+                    if self.replica.last_loss().is_none() {
+                        warn!(
+                            "partitions come back without enough of their copies, so keys may be lost: see `quorate doctor`"
+                        );
+                    }
+                    self.replica
+                        .note_loss([partition], self.node.env.clock.wall());
                 }
                 progress.homes.remove(&partition);
                 if let Some(collected) = &mut progress.collected {

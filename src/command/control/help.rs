@@ -211,7 +211,7 @@ const HELP: &[(CommandKind, &[&str])] = &[
             "    Replace the siblings that were read with the context. An empty context replaces none.",
             "SDEL <key> <context>",
             "    Delete the siblings that were read with the context.",
-            "EXPORT <cursor> <pattern>",
+            "EXPORT [MOMENT] <cursor> <pattern>",
             "    Return a page of keys as SCAN does. Small ones come with their type, expiry and value.",
             "INFO",
             "    Return the limits and counters that `quorate import` and `quorate export` need.",

@@ -311,13 +311,19 @@ pub(crate) fn scan(call: Call<'_>) -> Result<RingCommand<'_>, CommandError> {
     }))
 }
 
-/// `QUORATE EXPORT cursor pattern | INFO`. `None`: it is another subcommand.
+/// `QUORATE EXPORT [MOMENT] cursor pattern | INFO`. `None`: it is another subcommand.
 pub(crate) fn transfer(call: Call<'_>) -> Result<Option<RingCommand<'_>>, CommandError> {
     match (call.upper(1).as_slice(), call.len()) {
         (b"EXPORT", 4) => Ok(Some(RingCommand::Export {
             cursor: cursor(call.word(2))?,
             pattern: checked(call.word(3))?,
         })),
+        (b"EXPORT", 5) if call.word(2).eq_ignore_ascii_case(b"moment") => {
+            Ok(Some(RingCommand::Backup {
+                cursor: call.word(3),
+                pattern: checked(call.word(4))?,
+            }))
+        }
         (b"INFO", 2) => Ok(Some(RingCommand::TransferFacts)),
         (b"EXPORT" | b"INFO", _) => Err(call.subcommand_arity()),
         _ => Ok(None),

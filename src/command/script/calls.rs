@@ -224,9 +224,9 @@ impl Calls<'_> {
                 }
                 Reply::Array(vec![Reply::bulk(b"0"), array(keys)])
             }
-            RingCommand::Export { .. } | RingCommand::TransferFacts => {
-                self.tally.reject(NOT_ALLOWED)
-            }
+            RingCommand::Export { .. }
+            | RingCommand::Backup { .. }
+            | RingCommand::TransferFacts => self.tally.reject(NOT_ALLOWED),
             // The ring has not seen these writes yet.
             RingCommand::DatabaseSize if self.host.has_written() => {
                 Reply::integer(self.list(b"*")?.len())

@@ -215,7 +215,8 @@ impl Limit {
     /// Follows the memory that a node has free. A long script may use more than others, because only a few run at a time.
     #[must_use]
     pub fn with_spare(self, memory: &MemoryLimit) -> Self {
-        let most = memory.request_bytes() / 2 / MIB * MIB;
+        // Its reply is a copy of that, and the reply of one call may take half.
+        let most = memory.request_bytes() / 4 / MIB * MIB;
         Self {
             bytes_max: self.bytes_max.min(most),
             long_bytes_max: memory.work_bytes().min(MEMORY_MAX) / MIB * MIB,

@@ -182,6 +182,13 @@ pub fn committed_writes(decision: &[u8], number: u64) -> Option<Writes> {
     decision.writes.filter(|_| is_decided)
 }
 
+/// Like [`committed_writes`], also for a term that may commit more.
+#[must_use]
+pub fn writes_so_far(decision: &[u8], number: u64) -> Option<Writes> {
+    let decision: Decision = FrameReader::new(decision).read_own().ok()?;
+    decision.writes.filter(|_| decision.number == number)
+}
+
 /// How long a record stays that no key needs: far longer than a coordinator tries to commit.
 const ENDED_LASTS: Duration = Duration::from_hours(1);
 

@@ -10,8 +10,8 @@ use super::content::Content;
 use super::held::WrittenValue;
 use super::{Context, State};
 use crate::effort::QUICK_BYTES;
-use crate::{Held, Reply, Step, Write};
-use quorate_core::model::Kind;
+use crate::{Held, Reply, Staged, Step, Write};
+use quorate_core::model::{Damaged, Kind, Millis};
 
 /// A value on its way to another key.
 pub(crate) struct Given {
@@ -66,6 +66,23 @@ impl State {
         }
     }
 
+    /// The value after a locked key is unlocked with this write. `stage`: the value of the stage that the write names.
+    ///
+    /// # Errors
+    /// If the write is a difference from another value.
+    pub fn unlocked(
+        mut self,
+        write: &Write,
+        stage: Option<Bytes>,
+        now: Millis,
+    ) -> Result<Option<Held>, Damaged> {
+        match write {
+            Write::Staged(staged) => self.unlock(&staged.write(stage), now),
+            _ => self.unlock(write, now),
+        }?;
+        Ok(self.whole())
+    }
+
     /// Keeps a value as a string, until its transaction has ended. Replies with its type and expiry.
     pub(super) fn stage(&mut self, held: Option<&Held>) -> Reply {
         let Some(held) = held else {
@@ -102,16 +119,23 @@ impl Step {
         if let Self::Unlock(_, write) | Self::UnlockAndShow(_, write) = &mut self
             && let Write::Staged(staged) = write
         {
-            let held = found.whole().map(|stage| Held {
-                value: stage.value,
-                kind: staged.kind,
-                expires_at: staged.expires_at,
-            });
-            // A stage is deleted only after its unlock. So if the key is still locked, the stage was lost with its partition.
-            *write = held.map_or(Write::Delete, |held| {
-                Write::Set(WrittenValue::new(held, false))
-            });
+            *write = staged.write(found.whole().map(|stage| stage.value));
         }
         self
+    }
+}
+
+impl Staged {
+    /// The write with the value of the stage.
+    fn write(&self, value: Option<Bytes>) -> Write {
+        let held = value.map(|value| Held {
+            value,
+            kind: self.kind,
+            expires_at: self.expires_at,
+        });
+        // A stage is deleted only after its unlock. So if the key is still locked, the stage was lost with its partition.
+        held.map_or(Write::Delete, |held| {
+            Write::Set(WrittenValue::new(held, false))
+        })
     }
 }

@@ -121,6 +121,7 @@ impl<'a> Operation<'a> {
                 on(key, Notice, C::ALONE | C::LARGE_ANSWER)
             }
             Self::Scan(_) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
+            Self::Moment(_) => keyless(C::SCANS | C::ALONE),
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) | Self::Settled(_) | Self::EndTerm(_) => keyless(open | C::ALONE),
             Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),

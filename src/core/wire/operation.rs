@@ -101,6 +101,7 @@ operations! {
         "K" Census,
         "Ks" StopCensus,
         "Kl" LogCensus,
+        "Km" Moment(call::Moment<'a>),
         "G" Lease(call::Lease<'a>),
         "H" AwaitRecalls(call::AwaitRecalls<'a>),
         "Hc" AwaitCopies(call::AwaitCopies<'a>),

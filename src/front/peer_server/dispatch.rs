@@ -167,6 +167,9 @@ impl PeerServer {
             Operation::Census => self.census(own_census, out),
             Operation::StopCensus => self.census(own_stop_census, out),
             Operation::LogCensus => self.log_census(out),
+            Operation::Moment(call) => {
+                incoming.if_alone(|header| self.moment(call.request, header))
+            }
 
             // Leases and watches
             Operation::Lease(call) => {

@@ -13,6 +13,8 @@ use quorate_store::ScanSlice;
 
 use super::PeerServer;
 use super::deferred::{self, DeferredReply};
+use quorate_cluster::backup::MomentHome;
+use quorate_core::wire::{FrameReader, encode};
 
 impl PeerServer {
     /// Answers with pages of partitions' records, for a frame that contains only such requests. They are read in the
@@ -72,6 +74,28 @@ impl PeerServer {
             sleep(load.pause(begun, clock.monotonic())).await;
             out
         }))
+    }
+
+    /// Answers a request for a backup, in the background.
+    pub(super) fn moment(
+        &self,
+        request: &[u8],
+        mut header: ResponseHeader<'static>,
+    ) -> LateResponse {
+        let request = FrameReader::new(request).read_own();
+        let home = MomentHome::of(&self.service, &self.tasks);
+        let service = Arc::clone(&self.service);
+        Box::pin(async move {
+            let mut encoded = Vec::new();
+            if let Ok(request) = request {
+                encode(&home.answer(request).await, &mut encoded);
+            }
+            header.clock = service.replica.clock.read(service.clock.wall());
+            let mut reply = DeferredReply::with_capacity(&header, encoded.len() + 128);
+            let encoded = serde_bytes::Bytes::new(&encoded);
+            reply.push_to::<call::Moment<'_>>(Ok(call::CensusReport { encoded }));
+            reply.finish(&service.replica, true)
+        })
     }
 }
 

@@ -197,6 +197,8 @@ pub trait NodeFacts: fmt::Debug + Send + Sync + 'static {
     fn memory_limit(&self) -> &Arc<MemoryLimit>;
     /// The settings that clients can change for the whole ring.
     fn policy(&self) -> &RingPolicy;
+    /// When partitions last came back with too few of their copies.
+    fn last_loss(&self) -> Option<quorate_core::model::Millis>;
     /// What the node saves, and has found of its last run.
     fn restart(&self) -> &quorate_cluster::image::Restart;
     /// The name of this node.

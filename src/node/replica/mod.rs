@@ -15,6 +15,7 @@ pub(crate) mod terms;
 mod unlocks;
 mod votes;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -54,6 +55,10 @@ use quorate_store::{
 /// The local replica. Every write must follow its rules, wherever it comes from.
 #[derive(Debug)]
 pub struct Replica {
+    /// The backups that are in progress, by their moments.
+    pub moments: Mutex<BTreeMap<HlcTime, OpenMoment>>,
+    /// When partitions last came back without enough of their copies, in the ring's time, and which have so far.
+    losses: Mutex<(Millis, BTreeSet<PartitionId>)>,
     /// The time of this node.
     pub clock: Arc<NodeClock>,
     /// What the other nodes can read.
@@ -96,6 +101,17 @@ pub enum Written {
     Promised(Version),
 }
 
+/// What a home remembers of a backup, besides the records in its store.
+#[derive(Debug)]
+pub struct OpenMoment {
+    /// The ring must have this version until the first page is read.
+    pub ring: Option<u64>,
+    /// The partitions that were complete at the beginning, each with its [`Replica::begun`].
+    pub complete: BTreeMap<PartitionId, u64>,
+    /// Whether there was a request lately.
+    pub is_used: bool,
+}
+
 impl Replica {
     /// A replica that keeps its records in `store`.
     #[must_use]
@@ -123,6 +139,8 @@ impl Replica {
             clock,
             value_bytes_max,
             memory,
+            moments: Mutex::default(),
+            losses: Mutex::default(),
             sync_state,
             room: Room::default(),
             permit: RingPermit::default(),

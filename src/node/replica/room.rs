@@ -685,6 +685,7 @@ impl Replica {
         limit
             .into_iter()
             .chain([refused, sent, kept])
+            .chain(self.loss_metrics())
             .chain(self.size_metrics())
             .chain(evictions)
             .collect()

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Replica;
+use quorate_core::model::Metric;
 use quorate_core::model::{Millis, NodeTag, PartitionId, Version, lock};
 use quorate_core::ring::{Emptied, Partitions};
 use quorate_env::Now;
@@ -217,6 +218,7 @@ impl Replica {
         } in emptied
         {
             self.clock.note(*up_to, wall);
+            self.note_loss(partitions.iter().copied(), up_to.millis());
             if self.store.empty(
                 partitions,
                 Version {
@@ -227,6 +229,40 @@ impl Replica {
                 self.flushes.flushed.notify_one();
             }
         }
+    }
+
+    /// These partitions have come back at this time with too few of their copies, so they may lack any key.
+    pub fn note_loss(&self, partitions: impl IntoIterator<Item = PartitionId>, at: Millis) {
+        let (last, all) = &mut *lock(&self.losses);
+        *last = at.max(*last);
+        all.extend(partitions);
+    }
+
+    pub(super) fn loss_metrics(&self) -> [Metric; 3] {
+        let (at, partitions) = self.last_loss().unwrap_or_default();
+        [
+            Metric::gauge(
+                "last_loss_timestamp_seconds",
+                "When partitions last came back with too few of their copies; 0: never",
+                at.0 / 1_000,
+            ),
+            Metric::gauge(
+                "lost_partitions",
+                "How many have since the start",
+                partitions as u64,
+            ),
+            Metric::gauge(
+                "log_failing",
+                "1 while the disk refuses the write log",
+                u64::from(self.cannot_save()),
+            ),
+        ]
+    }
+
+    /// When partitions last came back like that, and how many have since this node's start.
+    pub fn last_loss(&self) -> Option<(Millis, usize)> {
+        let (last, all) = &*lock(&self.losses);
+        (!all.is_empty()).then_some((*last, all.len()))
     }
 
     /// Forgets what this node's former ring has given up, evicted or purged: the next one may have older records.

@@ -36,7 +36,12 @@ impl ReplicaService {
             Some(TombstoneId { key_hash, state })
         });
         // After a crash, the log must not have a value without the tombstone that the other homes have purged.
-        let saved_until = replica.store.unsaved.saved_until();
+        let store = &replica.store;
+        let saved_until = if store.moments.has_any() {
+            HlcTime(0)
+        } else {
+            store.unsaved.saved_until()
+        };
         let vote = |tombstone: TombstoneId| {
             if replica.is_complete(self.partitions.of(tombstone.key_hash)) && up_to <= saved_until {
                 replica.store.vote_on_purge(tombstone, up_to) as u8

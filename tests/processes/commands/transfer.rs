@@ -448,7 +448,12 @@ fn evictions_are_reported_through_a_proxy() {
     let cluster = Cluster::start_dev(
         2,
         &["--nodes=1", "--proxies=1"],
-        &["max_memory=96MiB", FEW_PARTITIONS, LONG_TIMEOUT],
+        &[
+            "max_memory=96MiB",
+            "cache=all",
+            FEW_PARTITIONS,
+            LONG_TIMEOUT,
+        ],
     );
     let proxy = (0..2)
         .find(|node| cluster.log(*node).contains("attached to a ring"))

@@ -1,5 +1,6 @@
 //! Records survive a clean stop and a take-over. `QUORATE_RESTARTS` sets how often a whole cluster is stopped.
 
+mod crashes;
 mod files;
 mod single;
 

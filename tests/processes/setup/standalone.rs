@@ -5,12 +5,12 @@ use std::path::Path;
 
 use redis::Commands;
 use support::setup::{command, expect, names};
-use support::{connect, free_ports, http_get};
+use support::{PATIENCE, connect, eventually, free_ports, http_get};
 
 use super::{Started, assert_serves_at_once};
 
 fn start(temporary: &Path, port: u16) -> Started {
-    let mut run = command(temporary, &format!("run --port {port}"));
+    let mut run = command(temporary, &format!("run --port {port} --set persist=off"));
     // Not even root can write there. The variable is one that Kubernetes sets, not a setting.
     let mut node = Started::new(
         run.current_dir("/proc")
@@ -31,7 +31,7 @@ fn start(temporary: &Path, port: u16) -> Started {
 
 #[test]
 #[ignore = "slow: real processes"]
-fn nodes_without_a_configuration_serve_at_once_and_leave_nothing() {
+fn nodes_that_save_nothing_serve_at_once_and_leave_nothing() {
     let temporary = tempfile::tempdir().unwrap();
     let (dir, port) = (temporary.path(), free_ports(1));
     let other = port + 200;
@@ -43,7 +43,7 @@ fn nodes_without_a_configuration_serve_at_once_and_leave_nothing() {
         &format!("local-{other}"),
     );
     expect(
-        &mut command(dir, &format!("run --port {port}")),
+        &mut command(dir, &format!("run --port {port} --set persist=off")),
         1,
         "another port with --port",
     );
@@ -59,6 +59,83 @@ fn nodes_without_a_configuration_serve_at_once_and_leave_nothing() {
     expect(&mut command(dir, &format!("get c --port {other}")), 0, "5");
     second.stop();
     assert_eq!(names(dir), [""; 0]);
+}
+
+/// Starts a node in this directory, and waits until it is ready.
+fn start_saving(dir: &Path, port: u16) -> (Started, redis::Connection) {
+    let node = Started::new(&mut command(dir, &format!("run --port {port}")));
+    let address = format!("127.0.0.1:{port}");
+    eventually("it serves", PATIENCE, || {
+        std::net::TcpStream::connect(&address).is_ok()
+    });
+    (node, connect(&address))
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn without_any_setting_a_node_keeps_its_keys_or_says_why_it_cannot() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (dir, port) = (temporary.path(), free_ports(1));
+    expect(
+        command(dir, &format!("run --port {port}")).current_dir("/proc"),
+        1,
+        "persist=off",
+    );
+    for count in 1..=3 {
+        let (node, mut client) = start_saving(dir, port);
+        assert_eq!(client.incr("starts", 1), Ok(count));
+        assert_eq!(
+            redis::cmd("WAITAOF").arg((1, 0, 0)).query(&mut client),
+            Ok((1, 0))
+        );
+        if count % 2 == 1 {
+            node.stop()
+        } else {
+            drop(node)
+        }
+    }
+    assert_eq!(names(dir), [format!("quorate-data-{port}")]);
+}
+
+/// The archive is what a node with this format has left in a crash: an image, and a segment with differences and a flush.
+#[test]
+#[ignore = "slow: real processes"]
+fn a_frozen_write_log_opens_whole() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (dir, port) = (temporary.path(), free_ports(1));
+    let archive = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/processes/releases/log-1.tar.gz"
+    );
+    let data = dir.join(format!("quorate-data-{port}"));
+    std::fs::create_dir(&data).unwrap();
+    let unpacked = std::process::Command::new("tar")
+        .args(["-xzf", archive, "-C"])
+        .arg(&data)
+        .status();
+    assert!(unpacked.unwrap().success());
+    let (node, mut client) = start_saving(dir, port);
+    for (line, expected) in [
+        ("DBSIZE", 7),
+        ("GET count", 2),
+        ("EXISTS deleted", 0),
+        ("LLEN list", 2_000),
+        ("LINDEX list -1", 2_001),
+        ("HGET hash field", 3),
+        ("SCARD set", 2),
+        ("ZSCORE ranking member", 4),
+        ("XLEN stream", 2),
+        ("EXPIRETIME timed", 32_503_680_000_i64),
+    ] {
+        assert_eq!(
+            support::transfer::run::<i64>(&mut client, line),
+            expected,
+            "{line}"
+        );
+    }
+    support::transfer::run::<()>(&mut client, "SELECT 1");
+    assert_eq!(client.keys("*"), Ok(vec!["after-flush".to_owned()]));
+    node.stop();
 }
 
 #[test]

@@ -16,6 +16,8 @@ Object = dict[str, Any]
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 CHART = DEPLOY / "helm/quorate"
 LAYOUTS = ("proxy", "member")
+# Most checks are about members without volumes.
+PURE_CACHE = "cache=all,members.persistence.enabled=false"
 ZONE = "topology.kubernetes.io/zone"
 ZONE_FIELD = f"metadata.labels['{ZONE}']"
 PATIENCE_S = 120
@@ -65,10 +67,18 @@ def eventually(attempt: Callable[[], object]) -> None:
             time.sleep(0.5)
 
 
+def pure_cache(chart: Path) -> str:
+    """The values for members without volumes: in this chart, in a parent of it, or in a released one that needs none."""
+    if not (chart / "values.schema.json").exists():
+        return ",".join(f"quorate.{value}" for value in PURE_CACHE.split(","))
+    return PURE_CACHE if chart == CHART else ""
+
+
 def render(values: str, release: str = "cache", chart: Path = CHART, cluster: str = "1.29.0") -> list[Object]:
     """Renders as Argo CD does for a cluster of that version."""
     about = (f"--kube-version={cluster}", "--api-versions=apps/v1/StatefulSet")
-    text = run("helm", "template", release, chart, "--namespace=shop", *about, f"--set={values}")
+    base = pure_cache(chart)
+    text = run("helm", "template", release, chart, "--namespace=shop", *about, f"--set={base}", f"--set={values}")
     return [found for found in yaml.safe_load_all(text) if found]
 
 

@@ -2,7 +2,9 @@
 image: {repository: localhost/quorate, tag: test, pullPolicy: Never}
 certManager: {enabled: true}
 aclSecret: users
+cache: all
 members:
+  persistence: {enabled: false}
   # All pods must fit on one processor, and the memory must fill up quickly.
   resources: {cpu: 100m, memory: 128Mi}
   limitCpu: false

@@ -19,6 +19,7 @@ from common import (
     DEPLOY,
     ENVIRONMENT,
     LAYOUTS,
+    PURE_CACHE,
     ZONE,
     CommandFailed,
     Object,
@@ -127,10 +128,11 @@ def api_server(work: Path, service_range: str) -> Iterator[None]:
 def check_values() -> None:
     for layout in LAYOUTS:
         for values in (f"layout={layout}", f"layout={layout},certManager.enabled=true,{OPTIONS}"):
-            run("helm", "lint", "--strict", CHART, f"--set={values}")
+            run("helm", "lint", "--strict", CHART, f"--set={PURE_CACHE},{values}")
     for values, reason in {
         "layout=member,members.persistence.enabled=true": "needs the layout proxy",
         "layout=both": "layout",
+        "cache=1": "members without volumes",
         "export.enabled=true": "export.claimName",
         "restore.file=cache.resp": "restore.claimName",
         "import.source=old-cache:6379": "source",
@@ -237,7 +239,7 @@ def check_sidecar_added(deployment: Object) -> None:
 
 def check_layout(layout: str, family: str) -> None:
     dry_run(render(f"layout={layout},{OPTIONS}", release="1.long-" + "x" * 46))
-    run("helm", "install", "cache", CHART, f"--set=layout={layout}")
+    run("helm", "install", "cache", CHART, f"--set={PURE_CACHE},layout={layout}")
     check_installed(layout, family)
 
     kubectl("create", "-f-", stdin=OWN_DEPLOYMENT)
@@ -245,7 +247,7 @@ def check_layout(layout: str, family: str) -> None:
     role = {"proxy": "proxies", "member": "members"}[layout]
     for memory, limit_cpu in (("512Mi", False), ("2Gi", True)):
         sizes = f"{role}.resources.memory={memory},{role}.limitCpu={limit_cpu}"
-        run("helm", "upgrade", "cache", CHART, f"--set={own}", f"--set={sizes}")
+        run("helm", "upgrade", "cache", CHART, f"--set={PURE_CACHE},{own}", f"--set={sizes}")
         patch = kubectl("get", "configmap", "web-quorate-sidecar", "-ojsonpath={.data.patch}")
         patched = json.loads(kubectl("patch", "deployment", "web", "--patch", patch, "-ojson"))
         check_sidecar_added(patched)
@@ -271,7 +273,7 @@ def check_as_dependency(parent: Path) -> None:
 
 
 def check_persistence() -> None:
-    objects = render("members.persistence.enabled=true,members.persistence.saveSeconds=100")
+    objects = render("members.persistence.enabled=auto,members.persistence.saveSeconds=100")
     dry_run(objects)
     [members] = of_kind(objects, "StatefulSet")
     [application] = of_kind(objects, "Deployment")
@@ -282,7 +284,7 @@ def check_persistence() -> None:
     assert mounts == sorted(volume["name"] for volume in [*pod["volumes"], claim["metadata"]])
     assert members["spec"]["template"]["metadata"]["annotations"][SAFE_TO_EVICT] == "quorate-tmp"
     assert pod["terminationGracePeriodSeconds"] == 500
-    persist = {"name": "QUORATE_PERSIST", "value": "shutdown"}
+    persist = {"name": "QUORATE_SHUTDOWN_TIMEOUT", "value": "100s"}
     assert persist in member["env"] and "lifecycle" not in member
     assert persist not in proxy["env"] and "lifecycle" in proxy
     assert 'on_loss = "wait"' in str(of_kind(objects, "ConfigMap"))

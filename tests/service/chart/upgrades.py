@@ -22,6 +22,7 @@ from common import (
     named,
     node_container,
     of_kind,
+    pure_cache,
     render,
     run,
     variables_of,
@@ -66,7 +67,8 @@ def helm(chart: Path, cluster: str, values: str = "") -> None:
         if cluster == SINCE:
             for file in (copy / "templates").iterdir():
                 file.write_text(file.read_text().replace(".Capabilities.KubeVersion.Version", f'"v{SINCE}"'))
-        run("helm", "upgrade", "--install", "--reset-values", "cache", copy, f"--set={values}")
+        chosen = (f"--set={pure_cache(chart)}", f"--set={values}")
+        run("helm", "upgrade", "--install", "--reset-values", "cache", copy, *chosen)
 
 
 def sync(chart: Path, cluster: str) -> None:

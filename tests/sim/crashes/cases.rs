@@ -62,7 +62,9 @@ fn removing_a_member_ends_the_wait_for_its_log() {
         crash(&ring, 0..4);
         start(&ring, 0..3).await;
         let status = ring.cluster().status(0).unwrap().clone();
-status.ring_admin().change_ring(RingRequest::Remove("n3".into()))
+        status
+            .ring_admin()
+            .change_ring(RingRequest::Remove("n3".into()))
             .await
             .unwrap();
         sleep(90 * SECOND).await;

@@ -35,6 +35,10 @@ impl<'a> Work<'a> {
         let token = format!(" {}", "t".repeat(1_500));
         ring.must(0, &format!("RPUSH left{}", token.repeat(TOKENS)))
             .await;
+        for account in 0..ACCOUNTS {
+            ring.must(0, &format!("SET a{account} {BALANCE}")).await;
+        }
+        sleep(SECOND).await;
         let nothing = || Write {
             value: None,
             acknowledged_at: Some(now()),
@@ -210,7 +214,8 @@ impl<'a> Work<'a> {
                 .read(&format!("GET a{account}"))
                 .await?
                 .parse()
-                .unwrap_or(0);
+                .unwrap_or(0)
+                - BALANCE;
         }
         for list in ["left", "right"] {
             totals.1 += self
@@ -231,4 +236,6 @@ impl<'a> Work<'a> {
 
 const REGISTERS: usize = 6;
 const ACCOUNTS: usize = 8;
+/// No reply is negative, like an error.
+const BALANCE: i64 = 1_000_000;
 const TOKENS: usize = 30;

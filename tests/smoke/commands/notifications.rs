@@ -9,7 +9,7 @@ use support::{Cluster, PATIENCE, eventually};
 
 #[test]
 fn a_node_alone_tells_of_evicted_keys() {
-    let cluster = Cluster::start(1, &["max_memory=96MiB"]);
+    let cluster = Cluster::start(1, &["max_memory=96MiB", "cache=all"]);
     let (mut reader, mut writer) = (cluster.connect(0), cluster.connect(0));
     wants(&mut writer, "Ke");
     let mut messages = reader.as_pubsub();

@@ -1,3 +1,15 @@
+{{/* Not empty if the members have volumes. A StatefulSet cannot gain or lose them. */}}
+{{- define "quorate.hasVolumes" -}}
+{{- $enabled := (.Values.members.persistence).enabled | default false | toString -}}
+{{- if eq $enabled "true" -}}
+{{- if ne .Values.layout "proxy" }}{{ fail "members.persistence needs the layout proxy" }}{{ end -}}
+true
+{{- else if and (eq $enabled "auto") (eq .Values.layout "proxy") -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) -}}
+{{- if or (not $running) (dig "spec" "volumeClaimTemplates" list $running) }}true{{ end -}}
+{{- end -}}
+{{- end }}
+
 {{/* A configuration file. Takes `chart` (this chart's context) and a `role`, whose settings it includes. */}}
 {{- define "quorate.config" -}}
 {{- $values := .chart.Values -}}
@@ -12,9 +24,14 @@
   "quic_background_port" 7480
 -}}
 {{- $chosen := mergeOverwrite (deepCopy $values.settings) (get $roles .role | default dict) -}}
-{{- if ($values.members.persistence).enabled -}}
-{{- if ne $values.layout "proxy" }}{{ fail "members.persistence needs the layout proxy" }}{{ end -}}
+{{- with $values.cache }}{{ $_ := set $chosen "cache" (ternary (join "," .) (toString .) (kindIs "slice" .)) }}{{ end -}}
+{{- if include "quorate.hasVolumes" .chart -}}
 {{- $chosen = mergeOverwrite $chosen $values.members.persistence.settings -}}
+{{- else if eq .role "member" -}}
+{{- $isCache := or (eq (toString $chosen.cache) "all") (and $chosen.eviction (not $chosen.cache) (not (has $chosen.eviction (list "none" "noeviction")))) -}}
+{{- if not (or $isCache $chosen.persist) -}}
+{{- fail "members without volumes lose their keys with their pods: set cache=all if all keys are a cache, or else settings.persist=off" -}}
+{{- end -}}
 {{- end -}}
 {{- if and $values.aclSecret $chosen.acl_file }}{{ fail "set either aclSecret or settings.acl_file" }}{{ end -}}
 {{- range concat (keys $fixed) (list "node" "role" "zone" "fallback_zone" "join_only" "quic_listen" "admin_socket") -}}
@@ -77,7 +94,6 @@ env:
   - {name: QUORATE_ACL_FILE, value: /etc/quorate/acl/users.acl}
   {{- end }}
   {{- with .persistence }}
-  - {name: QUORATE_PERSIST, value: shutdown}
   - {name: QUORATE_SHUTDOWN_TIMEOUT, value: {{ int .saveSeconds }}s}
   {{- end }}
 ports:

@@ -1,6 +1,6 @@
 {{- if eq .Values.layout "proxy" }}
 {{- $node := dict "chart" . "role" "member" "name" (include "quorate.name" .) }}
-{{- if (.Values.members.persistence).enabled }}{{ $_ := set $node "persistence" .Values.members.persistence }}{{ end }}
+{{- if include "quorate.hasVolumes" . }}{{ $_ := set $node "persistence" .Values.members.persistence }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

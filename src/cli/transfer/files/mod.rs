@@ -19,6 +19,7 @@ use self::compression::unpacked;
 pub(super) use self::destination::{Destination, is_standard_output};
 use self::format::FileFormat;
 use self::input::{LOAD_IT, head_of};
+pub(super) use self::rdb::read_payload;
 pub(super) use self::resp::ExportWriter;
 use super::key_copy::{SizeLimits, Visit};
 

@@ -3,6 +3,7 @@
 //! The first pass reads the cluster's keys with their values, and looks each up in the source. The second lists the
 //! source's keys, and finds those that the cluster lacks. A key that differs is read again before it is reported.
 
+mod backup;
 mod comparison;
 mod difference;
 mod report;
@@ -31,11 +32,12 @@ use super::target::connect_to_node;
     consumers and pending entries. It exits with 1 if anything differs. The source is only read. A URL that ends in \
     /NUMBER compares only that database.\n\n\
     Examples:\n  quorate verify redis://old-cache:6379\n  \
+    quorate verify backup.resp.zst\n  \
     quorate verify redis://old-cache:6379 --match 'session:*' --json\n  \
     quorate verify rediss://old-cache:6380 --source-password-file secret --repair --delete-extra"
 )]
 pub struct VerifyArgs {
-    /// The URL of a running Redis, Valkey or Sentinel.
+    /// The URL of a running Redis, Valkey or Sentinel; or an export or an RDB file.
     source: String,
     #[command(flatten)]
     from: SourceArgs,
@@ -54,11 +56,12 @@ pub struct VerifyArgs {
 
 /// Runs the subcommand. It fails if a difference is left.
 pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    ensure!(
-        args.source.contains("://"),
-        "the source must be a URL such as redis://HOST:PORT; to check a file, load it into a server first"
-    );
     let mut report = Report::new(out, args.json);
+    let compare = if args.source.contains("://") {
+        compare
+    } else {
+        backup::compare
+    };
     // Not as an I/O error: a closed pipe would end the program as a success.
     compare(args, &mut report)
         .map_err(|error| anyhow!("the comparison is incomplete: {error:#}"))?;

@@ -5,6 +5,7 @@ mod kept;
 mod load;
 mod machine;
 mod overrides;
+mod saving;
 
 mod reloads;
 mod values;
@@ -21,7 +22,6 @@ use serde::{Deserialize, Serialize};
 pub use self::reloads::ReloadWatch;
 use super::certificates::{CertificateWatch, OPTIONAL_RENEWAL, ending, ignored};
 use crate::resp_server::RespServer;
-use quorate_cluster::image::REJECTED;
 use quorate_cluster::membership::Load;
 use quorate_cluster::status::NodeStatus;
 use quorate_core::model::{Millis, NodeId, lock};
@@ -146,7 +146,7 @@ impl Doctor {
         findings.extend(self.clocks());
         findings.extend(self.certificates());
         findings.extend(self.disk(self.writable_disks().await));
-        findings.extend(self.image());
+        findings.extend(self.saving());
         findings.extend(self.limits());
         findings.extend(self.ports().await);
         findings.extend(self.memory());
@@ -258,20 +258,6 @@ impl Doctor {
             }));
         }
         findings
-    }
-
-    fn image(&self) -> Option<Finding> {
-        let path = self.config.data_dir.join(REJECTED);
-        let found = path.exists().then(|| self.status.restart.problem())?;
-        let advice = format!(
-            "the records concerned came from other nodes, or are lost; delete {} to free its space",
-            path.display()
-        );
-        Some(Finding::warning(
-            "image",
-            found.unwrap_or_else(|| "an earlier start has rejected an image".to_owned()),
-            advice,
-        ))
     }
 
     fn replicas(&self) -> Vec<Finding> {

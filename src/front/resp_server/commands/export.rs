@@ -11,7 +11,7 @@ use crate::resp_server::Shared;
 use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::state::session::Session;
 use quorate_command::{Command, Cursor, Reply, Rights, State};
-use quorate_core::model::{Kind, Lead, Level, Millis};
+use quorate_core::model::{Database, Kind, Lead, Level, Millis};
 use quorate_core::resp::KeptRequest;
 use quorate_core::wire::KeyQuery;
 use quorate_node::coordinator::{Action, Outcome, Request};
@@ -53,7 +53,9 @@ pub(super) async fn send_page(
         let key = Bytes::copy_from_slice(&database.key(&found.key));
         let is_read = found.value_bytes <= room.min(VALUE_BYTES_MAX)
             && !coordinator.is_mergeable(&key)
-            && may_read(&found, session.limits());
+            && !matches!(found.kind, Kind::TimedHash | Kind::Stream)
+            && WHOLE_READS.iter().any(|(kind, _)| *kind == found.kind)
+            && may_read(&found.key, found.kind, session.limits());
         if is_read {
             room -= found.value_bytes;
             requests.push(Request {
@@ -146,15 +148,20 @@ fn elements(kind: Kind, state: State, now: Millis) -> Option<Reply> {
         .filter(|reply| !matches!(reply, Reply::Error(_)))
 }
 
-/// Whether an ordinary command shows all of a value, and the user may run that.
-fn may_read(found: &FoundKey, rights: Option<&Rights>) -> bool {
-    let Some(rights) = rights else {
-        return WHOLE_READS.iter().any(|(kind, _)| *kind == found.kind);
-    };
-    whole_read(found.kind, &found.key).is_some_and(|request| {
-        let parsed = Command::parse(request.args());
-        parsed.is_ok() && rights.check_parsed(&parsed, request.args()).is_ok()
-    })
+/// Whether the user may run the ordinary command that shows all of a value.
+pub(super) fn may_read(key: &[u8], kind: Kind, rights: Option<&Rights>) -> bool {
+    rights
+        .is_none_or(|rights| whole_read(kind, key).is_some_and(|request| allows(rights, &request)))
+}
+
+pub(super) fn may_select(database: Database, rights: Option<&Rights>) -> bool {
+    let request = || KeptRequest::of_words(&[b"SELECT", database.number().to_string().as_bytes()]);
+    rights.is_none_or(|rights| allows(rights, &request()))
+}
+
+fn allows(rights: &Rights, request: &KeptRequest) -> bool {
+    let parsed = Command::parse(request.args());
+    parsed.is_ok() && rights.check_parsed(&parsed, request.args()).is_ok()
 }
 
 fn whole_read(kind: Kind, key: &[u8]) -> Option<KeptRequest> {
@@ -165,7 +172,9 @@ fn whole_read(kind: Kind, key: &[u8]) -> Option<KeptRequest> {
 }
 
 /// For each kind of value, the command that reads all of it, without the key argument.
-const WHOLE_READS: [(Kind, &[&str]); 5] = [
+const WHOLE_READS: [(Kind, &[&str]); 7] = [
+    (Kind::TimedHash, &["HGETALL"]),
+    (Kind::Stream, &["XRANGE", "-", "+"]),
     (Kind::String, &["GET"]),
     (Kind::Hash, &["HGETALL"]),
     (Kind::Set, &["SMEMBERS"]),

@@ -40,6 +40,12 @@ pub(super) async fn text(shared: &Shared) -> String {
         );
         lines.push(format!("holder_{}:{state}", member.0));
     }
+    lines.extend(
+        shared
+            .facts
+            .last_loss()
+            .map(|at| format!("last_loss_ms:{}", at.0)),
+    );
     let flushes = node.flushes.all();
     for database in Database::all().filter(|database| !database.is_hidden()) {
         let time = flushes.of(database).hlc.0;

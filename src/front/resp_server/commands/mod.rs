@@ -1,5 +1,6 @@
 //! The commands that do not run as a part of a plan.
 
+mod backup;
 pub(crate) mod command_info;
 mod export;
 pub(crate) mod info;

@@ -40,15 +40,16 @@ pub(crate) fn last_save(shared: &Shared) -> u64 {
 
 pub(super) fn section(shared: &Shared, text: &mut String) {
     let log = status(shared);
-    let changes = match &log {
-        Some(_) => shared.facts.restart().log.unsaved_changes(),
-        // Nothing is saved while the node runs, so every write since its start counts.
-        None => CommandKind::ALL
-            .into_iter()
-            .filter(|kind| kind.facts().flags.contains(&"write"))
-            .map(|kind| shared.stats.calls.of(kind.into()).calls)
-            .sum(),
-    };
+    let writes = CommandKind::ALL
+        .into_iter()
+        .filter(|kind| kind.facts().flags.contains(&"write"));
+    let writes: u64 = writes
+        .map(|kind| shared.stats.calls.of(kind.into()).calls)
+        .sum();
+    // Without a log, nothing is saved while the node runs.
+    let changes = log
+        .as_ref()
+        .map_or(writes, |_| shared.facts.restart().log.unsaved_changes());
     let status = log.unwrap_or_default();
     let is_compacting = u8::from(status.is_compacting || status.wants_image);
     let word = |is_failing| if is_failing { "err" } else { "ok" };
@@ -66,6 +67,7 @@ pub(super) fn section(shared: &Shared, text: &mut String) {
         ("aof_last_write_status", &written),
         ("aof_current_size", &(base + status.bytes)),
         ("aof_base_size", &base),
+        ("total_writes", &writes),
     ];
     for (name, value) in fields {
         let _infallible = write!(text, "{name}:{value}\r\n");

@@ -28,6 +28,12 @@ pub(crate) async fn run(
         RingCommand::Export { cursor, pattern } => {
             return Box::pin(export::send_page(cursor, pattern, session, shared, out)).await;
         }
+        RingCommand::Backup { cursor, pattern } => {
+            return Box::pin(super::backup::send_page(
+                cursor, pattern, session, shared, out,
+            ))
+            .await;
+        }
         RingCommand::TransferFacts => {
             Reply::Bulk(Box::pin(info::text_for_transfers(shared)).await.into())
         }

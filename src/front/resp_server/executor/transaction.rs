@@ -685,7 +685,7 @@ const fn has_effect(command: &Command<'_>) -> bool {
 const fn is_about_keys(command: &RingCommand<'_>) -> bool {
     match command {
         RingCommand::Keys(_) | RingCommand::DatabaseSize | RingCommand::Flush { .. } => true,
-        RingCommand::Export { .. } => true,
+        RingCommand::Export { .. } | RingCommand::Backup { .. } => true,
         RingCommand::Publish { .. } | RingCommand::Channels(_) | RingCommand::TransferFacts => {
             false
         }

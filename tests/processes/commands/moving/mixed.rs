@@ -46,7 +46,12 @@ fn play(seed: u64, passes: usize) {
     let Some(source) = Monitored::start(Redis::valkey) else {
         return skipped("following under faults", NO_VALKEY);
     };
-    let settings = [FEW_PARTITIONS, QUICK_RESTART, "max_memory=64MiB"];
+    let settings = [
+        FEW_PARTITIONS,
+        QUICK_RESTART,
+        "max_memory=64MiB",
+        "cache=all",
+    ];
     let mut scene = Scene {
         rng: SeededRng::from_seed(seed),
         source,

@@ -1,5 +1,6 @@
 //! Moving in from Redis while things go wrong: exit code 0 must mean that the data is equal.
 
+mod backups;
 mod forms;
 mod mixed;
 mod sources;

@@ -19,7 +19,7 @@ fn a_node_that_has_restarted_or_was_flushed_gets_everything_again() {
     let Some(redis) = Redis::start_with(SOURCE) else {
         return skipped("following into a node that restarts", NO_REDIS);
     };
-    let mut cluster = Cluster::start(1, &[FEW_PARTITIONS, LOAD_TIMEOUT]);
+    let mut cluster = Cluster::start(1, &[FEW_PARTITIONS, LOAD_TIMEOUT, "persist=off"]);
     let source = &mut connect(&redis.address);
     set_keys(source, 0..1000, "500");
     let follower = Follower::following(&redis, &cluster, &[]);
@@ -40,7 +40,7 @@ fn a_ring_that_was_killed_behind_a_proxy_gets_everything_again() {
     let Some(redis) = Redis::start_with(SOURCE) else {
         return skipped("following into a ring that restarts", NO_REDIS);
     };
-    let settings = [FEW_PARTITIONS, QUICK_RESTART];
+    let settings = [FEW_PARTITIONS, QUICK_RESTART, "persist=off"];
     let mut cluster = Cluster::start_dev(4, &["--nodes=3", "--proxies=1"], &settings);
     let is_proxy = |node: &usize| cluster.log(*node).contains("attached to a ring");
     let proxy = (0..4).find(is_proxy).unwrap();
@@ -61,7 +61,15 @@ fn evictions_end_it_at_once() {
     let Some(redis) = Redis::start_with(SOURCE) else {
         return skipped("following into a full node", NO_REDIS);
     };
-    let cluster = Cluster::start(1, &["max_memory=64MiB", FEW_PARTITIONS, LOAD_TIMEOUT]);
+    let cluster = Cluster::start(
+        1,
+        &[
+            "max_memory=64MiB",
+            "cache=all",
+            FEW_PARTITIONS,
+            LOAD_TIMEOUT,
+        ],
+    );
     run::<()>(&mut connect(&redis.address), "DEBUG POPULATE 800 k 100000");
     Follower::start(&redis, &cluster, &[]).assert_fails("has evicted keys");
 }
@@ -72,7 +80,15 @@ fn no_write_arrives_after_it_has_failed() {
     let Some(redis) = Redis::start_with(SOURCE) else {
         return skipped("the writes of a failed import", NO_REDIS);
     };
-    let cluster = Cluster::start(3, &["max_memory=64MiB", FEW_PARTITIONS, LOAD_TIMEOUT]);
+    let cluster = Cluster::start(
+        3,
+        &[
+            "max_memory=64MiB",
+            "cache=all",
+            FEW_PARTITIONS,
+            LOAD_TIMEOUT,
+        ],
+    );
     let [own, other] = &mut [0, 1].map(|node| cluster.connect(node));
     let mut follower = Follower::following(&redis, &cluster, &[]);
     run::<()>(own, "CLIENT PAUSE 60000 WRITE");

@@ -30,6 +30,23 @@ pub(super) fn read(
     }
 }
 
+/// Reads a value that `DUMP` of a node has returned. `None`: it is empty.
+pub(in crate::cli::transfer) fn read_payload(
+    payload: &[u8],
+    copy: KeyCopy,
+) -> anyhow::Result<Option<Scanned>> {
+    let mut input = b"REDIS0012".chain(payload);
+    let mut file = RdbFile::open(&mut input)?;
+    let code = file.input.byte()?;
+    let value_type = ValueType::of(code, Dialect::Redis).ok_or_else(|| unknown(code, &file))?;
+    copies::read(
+        value_type,
+        copy,
+        SizeLimits::equal(usize::MAX),
+        &mut file.input,
+    )
+}
+
 /// Reads the header of a snapshot for a replica. A primary selects a database before its first write, but a replica passes
 /// on the stream of its own primary as it is.
 pub(super) fn stream_database(input: &mut dyn BufRead) -> anyhow::Result<u32> {
