@@ -342,7 +342,7 @@ impl Plan<'_> {
         Restart::open(
             &self.node,
             Arc::clone(&self.held.replica),
-            Arc::clone(&self.directory),
+            &self.directory,
             agreed,
             config,
         )

@@ -214,7 +214,7 @@ impl Service {
         let ready = match self.status.readiness() {
             Ok(()) => "ready".to_owned(),
             Err(why) if self.status.replica.seals.count() > 0 => format!(
-                "restoring, {} partitions left; not ready: {why}",
+                "not ready: {why}; restoring, {} partitions left",
                 self.status.replica.seals.count()
             ),
             Err(why) => format!("not ready: {why}"),

@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::net::SocketAddr;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -316,7 +317,10 @@ fn prepare_node(
     if data.exists() {
         fs::remove_dir_all(&data)?;
     }
-    fs::create_dir_all(&data)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&data)?;
     let identity = Identity::new(CLUSTER, Role::Node, id.clone())?;
     let issued = authority.issue(&identity, &[], CERTIFICATE_DAYS, SystemClock.wall())?;
     issued.save(certs, Existing::Replace)?;

@@ -7,6 +7,7 @@ pub mod backup;
 pub mod change;
 pub mod epoch;
 pub mod image;
+mod image_file;
 pub mod log;
 pub mod membership;
 pub mod proxies;

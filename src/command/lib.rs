@@ -376,6 +376,8 @@ pub enum ServerCommand<'a> {
     LastSave,
     /// `WAITAOF`
     WaitAof {
+        /// Whether the client asks for the local file.
+        is_local: bool,
         /// How many copies of the client's writes are to be on disk.
         copies: usize,
         /// How long the client waits; `None`: without end.

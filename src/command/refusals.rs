@@ -96,7 +96,7 @@ impl Reply {
     }
 }
 
-/// It begins with the text of Redis, by which clients know this error.
+/// The error begins with the text of Redis, by which clients know this error.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'. Keys are evicted only if the setting `cache` names their database.";
 /// The code is that of Redis when it cannot write its append-only file.
 pub const UNSAVED: &str = "MISCONF most home nodes of the key cannot save it to disk, so they take no more data: see their logs, and free or mend their data directories";

@@ -1,8 +1,7 @@
 //! The settings that declare a cache.
 
 use super::value::{Raw, Value, ValueRefusal, bad, list, names, quote};
-use super::{PrefixRule, Settings};
-use quorate_core::model::{CacheRules, Database, DatabaseSet, EvictionPolicy, EvictionTurn};
+use quorate_core::model::{Database, DatabaseSet, EvictionPolicy};
 use quorate_core::text::{is_word, parse_eviction, parse_integer};
 
 /// The setting `cache`: the bits of a [`DatabaseSet`].
@@ -77,26 +76,4 @@ impl Value for Option<EvictionPolicy> {
     fn to_toml(&self) -> String {
         quote(self.map_or("auto", EvictionPolicy::name))
     }
-}
-
-impl Settings {
-    /// The rules of `keyspace_evict`.
-    #[must_use]
-    pub fn eviction_turns(&self) -> Vec<(String, EvictionTurn)> {
-        turns(&self.keyspace_evict)
-    }
-}
-
-/// Whether there are rules, and they protect keys that would be kept anyway.
-pub(super) fn has_needless_rules(
-    cache: CacheDatabases,
-    eviction: Option<EvictionPolicy>,
-    rules: &[PrefixRule<EvictionTurn>],
-) -> bool {
-    let (declared, _) = CacheRules::of_settings(cache.set(), eviction, turns(rules));
-    !rules.is_empty() && declared.keeps_all()
-}
-
-fn turns(rules: &[PrefixRule<EvictionTurn>]) -> Vec<(String, EvictionTurn)> {
-    Vec::from_iter(rules.iter().map(|rule| (rule.prefix.clone(), rule.setting)))
 }

@@ -122,7 +122,7 @@ impl Checker<'_> {
         let draft = self.draft;
         if let (Some(cache), Some(eviction), Some(rules)) =
             (draft.cache, draft.eviction, &draft.keyspace_evict)
-            && super::cache::has_needless_rules(cache, eviction, rules)
+            && super::kept::has_needless_rules(cache, eviction, rules)
         {
             self.warnings.push(Warning {
                 place: self.given.place("keyspace_evict"),

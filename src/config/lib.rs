@@ -8,6 +8,7 @@
 mod addresses;
 mod cache;
 mod check;
+mod kept;
 mod key;
 mod keyspaces;
 mod listen_list;

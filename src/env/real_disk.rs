@@ -294,6 +294,8 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskEr
 }
 
 const PROBE: &str = "write-probe";
+/// Short parts are written together, up to this size.
+const WRITTEN_BYTES: usize = 256 * 1024;
 
 #[cfg(test)]
 mod tests {
@@ -341,5 +343,3 @@ mod tests {
         assert!(error.to_string().contains("/proc/quorate/data"), "{error}");
     }
 }
-/// Short parts are written together, up to this size.
-const WRITTEN_BYTES: usize = 256 * 1024;

@@ -24,13 +24,13 @@ pub struct Cut {
 /// What a member knows of its last run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogEnd {
-    /// It has no log, and no data yet.
+    /// The member has no log, and no data yet.
     Missing,
-    /// Its log has everything up to this mark, and may lack what came later.
+    /// The log has everything up to this mark, and may lack what came later.
     Crashed(HlcTime),
-    /// It has stopped cleanly at this mark.
+    /// The member has stopped cleanly at this mark.
     Sealed(HlcTime),
-    /// It has run on, or knows where its log ends.
+    /// The member has run on, or knows where its log ends.
     Settled,
 }
 
@@ -45,7 +45,7 @@ pub struct LogReport {
     pub complete: Vec<u8>,
     /// None of its records is newer.
     pub now: HlcTime,
-    /// Its records up to this time survive any crash, if these rules keep them. `None`: it has no log.
+    /// Records up to this time survive any crash, if these rules keep them. `None`: it has no log.
     pub saved: Option<(HlcTime, CacheRules)>,
 }
 

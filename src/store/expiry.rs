@@ -92,16 +92,8 @@ impl Store {
         if packed.is_value() && !no_change {
             let before = Held::of(packed);
             let share_before = self.share(key.hash, packed.record());
-            self.moments
-                .before_change(key, Some(packed), expiry.version.hlc);
-            let replaced = self.unsaved.replaced(key, packed);
-            let place = slab.restamp(slot.place(), |held| {
-                let changed = RecordRef { expiry, ..held };
-                RecordRef {
-                    covers: covers(changed, held),
-                    ..changed
-                }
-            });
+            let replaced = self.before_change(key, packed, expiry.version.hlc);
+            let place = slab.restamp(slot.place(), |held| with_expiry(held, expiry));
             if self.unsaved.may_log(key) {
                 self.unsaved.note(key, slab.get(place), replaced);
             }
@@ -121,5 +113,13 @@ impl Store {
             now_held: Some(now_held),
             expired_at_before,
         }
+    }
+}
+
+fn with_expiry(held: RecordRef<'_>, expiry: Expiry) -> RecordRef<'_> {
+    let changed = RecordRef { expiry, ..held };
+    RecordRef {
+        covers: covers(changed, held),
+        ..changed
     }
 }

@@ -47,8 +47,7 @@ impl Store {
         slot.add_use();
         let place = slot.place();
         let before = Held::of(packed);
-        self.moments.before_change(key, Some(packed), version.hlc);
-        let replaced = self.unsaved.replaced(key, packed);
+        let replaced = self.before_change(key, packed, version.hlc);
         let Some(entries) = group.slab.swap_entries(place, None) else {
             return false;
         };

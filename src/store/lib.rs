@@ -395,6 +395,7 @@ impl Store {
             ..
         } = group;
         let record = arriving.pack_if_large(key).record;
+        let time = record.stamp().newest().hlc;
         if table.len() == table.capacity() {
             self.rebuild(table, slab);
         }
@@ -402,8 +403,7 @@ impl Store {
         let rehash = |slot: &Slot| table_hash(self.hasher.hash(slab.get(slot.place()).key()));
         let (changed, place, replaced) = match table.entry(table_hash(key.hash), is_key, rehash) {
             Entry::Vacant(vacant) => {
-                self.moments
-                    .before_change(key, None, record.stamp().newest().hlc);
+                self.moments.before_change(key, None, time);
                 if let Some(purges) = purges.as_ref().filter(|all| all.keeps_out(key, &arriving)) {
                     let by = Prior::of(purges.floor(key.partition));
                     return Applied::Superseded { by };
@@ -434,13 +434,8 @@ impl Store {
                 (changed, place, None)
             }
             Entry::Occupied(mut occupied) => {
-                let held = slab.get(occupied.get().place());
-                self.moments
-                    .before_change(key, Some(held), record.stamp().newest().hlc);
-                let replaced = arriving
-                    .replaced
-                    .take()
-                    .or_else(|| self.unsaved.replaced(key, held));
+                let replaced = self.before_change(key, slab.get(occupied.get().place()), time);
+                let replaced = arriving.replaced.take().or(replaced);
                 let of_group = GroupParts {
                     slab,
                     digests,
@@ -453,16 +448,29 @@ impl Store {
                 }
             }
         };
-        if let Some(share) = changed.share {
-            group.due.note(share, record, digests.epoch());
-            group.has_aged |= record.hides_from().is_some() && !share.is_counted(digests.epoch());
-        }
         if self.unsaved.may_log(key) {
             self.unsaved.note(key, slab.get(place), replaced);
         }
+        self.end_write(group, key, record, &changed)
+    }
+
+    /// Accounts for a record that a key has taken.
+    #[inline]
+    fn end_write(
+        &self,
+        group: &mut Group,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        changed: &Changed,
+    ) -> Applied {
+        if let Some(share) = changed.share {
+            let epoch = group.digests.epoch();
+            group.due.note(share, record, epoch);
+            group.has_aged |= record.hides_from().is_some() && !share.is_counted(epoch);
+        }
         self.on_written(key, record, changed.after.bytes);
-        promises.on_taken(key.hash, record.stamp());
-        self.compact(table, slab);
+        group.promises.on_taken(key.hash, record.stamp());
+        self.compact(&mut group.table, &mut group.slab);
         self.count(&mut group.total, changed.before, changed.after);
         group.longest = group.longest.max(changed.after.bytes);
         let prior = changed.prior;

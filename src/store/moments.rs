@@ -140,7 +140,8 @@ impl Store {
     pub fn page_at(
         &self,
         at: HlcTime,
-        (number, after): (u16, Option<u64>),
+        number: u16,
+        after: Option<u64>,
         mut room: usize,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Option<MomentPage> {

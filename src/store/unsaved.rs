@@ -200,7 +200,8 @@ impl Unsaved {
             let place = state.latest.entry(key.hash).or_insert(usize::MAX);
             outdated = batch.add_long(entry, held.entries(), before, place);
         }
-        let (bytes, bytes_max) = (batch.counted(), self.bytes_max.load(Ordering::Relaxed));
+        let bytes = batch.counted();
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
         batch.has_gap = bytes > bytes_max;
         self.bytes.store(bytes, Ordering::Relaxed);
         let is_large = (bytes_before..bytes).contains(&(bytes_max / 4));
@@ -415,6 +416,17 @@ impl Long {
 }
 
 impl Store {
+    /// A record of this time may replace what a key holds. Returns what the log needs of that.
+    #[inline]
+    pub(super) fn before_change(
+        &self,
+        key: HashedKey<'_>,
+        held: Packed<'_>,
+        time: HlcTime,
+    ) -> Option<Replaced> {
+        self.moments.before_change(key, Some(held), time);
+        self.unsaved.replaced(key, held)
+    }
     /// Takes the changes since the last call. A transaction of a node that is alone is in one batch.
     pub fn take_unsaved(&self) -> Batch {
         let _no_transaction = self.groups.hold_gate();

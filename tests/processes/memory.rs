@@ -54,7 +54,7 @@ fn a_full_node_stays_within_its_limit_and_serves_on() {
             .arg(value)
             .query(&mut connection);
         if let Err(error) = written {
-            let text = "command not allowed when used memory > 'maxmemory'.";
+            let text = "command not allowed when used memory > 'maxmemory'. Keys are evicted only if the setting `cache` names their database.";
             assert_eq!((error.code(), error.detail()), (Some("OOM"), Some(text)));
             refused += 1;
         }
@@ -305,7 +305,7 @@ fn values_from_other_homes_do_not_take_the_memory_of_a_node() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
-    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
+    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT, "cache=all"]);
     let mut connection = cluster.connect(0);
     let is_useful = |key: &u32| key.is_multiple_of(20);
     for key in 0..6_000 {
@@ -493,7 +493,7 @@ fn short_commands_do_not_take_much_memory() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_limit_that_is_lowered_to_a_tenth_is_reached_while_writes_go_on() {
-    let cluster = Cluster::start_for_load(1, &[]);
+    let cluster = Cluster::start_for_load(1, &["cache=all"]);
     let mut connection = cluster.connect(0);
     let node = &cluster.nodes[0];
     let config = std::fs::read_to_string(&node.config).unwrap();
@@ -564,7 +564,7 @@ fn a_node_that_may_evict_nothing_says_so_until_its_policy_is_changed() {
         let _refused = (0..100)
             .map(|key| set(format!("more:{key}")))
             .find(Result::is_err);
-        has_finding("no key may be evicted")
+        has_finding("kept keys have filled")
     });
 
     let node = &cluster.nodes[0];

@@ -151,7 +151,7 @@ fn a_node_that_stops_drops_replayed_hints_from_its_disk() {
     let data = cluster.nodes[stand_in].config.with_file_name("data");
     let is_on_disk = || {
         let mut grep = Command::new("grep");
-        grep.args(["-rqF", "replayed"]).arg(&data);
+        grep.args(["-rqF", "replayed"]).arg(data.join("hints"));
         grep.status().unwrap().success()
     };
     assert!(is_on_disk());

@@ -8,7 +8,10 @@ use redis::Commands;
 use support::{Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal};
 
 fn filled(settings: &[&str]) -> Cluster {
-    let cluster = Cluster::start(3, &[&[FEW_PARTITIONS, QUICK_RESTART], settings].concat());
+    let cluster = Cluster::start(
+        3,
+        &[&[FEW_PARTITIONS, QUICK_RESTART, "persist=off"], settings].concat(),
+    );
     let pairs = Vec::from_iter((0..KEYS).map(|number| (number, number)));
     let () = cluster.connect(0).mset(&pairs).unwrap();
     cluster

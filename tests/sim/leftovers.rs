@@ -28,7 +28,7 @@ fn a_rename_is_whole_however_long_its_unlock_takes() {
 async fn rename_and_die(ring: &Deployed, delay_ms: u64) -> bool {
     ring.set_delay(1);
     let push = format!("RPUSH old {}", "x".repeat(100_000));
-    ring.must(0, &[&push[..]; 3].join(";")).await;
+    ring.must(0, &[push.as_str(); 3].join(";")).await;
     let dying = async {
         sleep(Duration::from_millis(delay_ms)).await;
         ring.cluster_mut().kill(ring.proxies[0]);

@@ -83,7 +83,7 @@ pub fn export(args: &ExportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         (progress.copied, progress.computed) = (0, 0);
         match write_file(args, &file, compression, &mut progress) {
             Err(error) if tries_left > 0 && moment::is_lost(&error) => {
-                progress.print(&format!("beginning again: {error:#}"))?
+                progress.print(&format!("beginning again: {error:#}"))?;
             }
             // Not as an I/O error: a closed pipe would end the program as a success.
             written => {

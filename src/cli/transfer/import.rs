@@ -128,14 +128,15 @@ fn checked_files(
     };
     let files = paths
         .iter()
-        .map(|path| checked_file(path, limits, &mut count));
+        .map(|path| checked_file(path, limits, "nothing was imported from", &mut count));
     Ok((files.collect::<anyhow::Result<_>>()?, total))
 }
 
-/// Opens a file, and reads it to its end.
+/// Opens a file, and reads it to its end. An error begins with `failure` and its name.
 pub(super) fn checked_file(
     path: &Path,
     limit: SizeLimits,
+    failure: &str,
     visit: &mut Visit<'_>,
 ) -> anyhow::Result<SavedKeys> {
     let name = path.to_string_lossy();
@@ -148,7 +149,7 @@ pub(super) fn checked_file(
         anyhow::bail!("{name} is a directory of backups: name one of them\n{list}");
     }
     let name = if name == "-" { "standard input" } else { &name };
-    let refused = || format!("nothing was imported from {name}");
+    let refused = || format!("{failure} {name}");
     let file = SavedKeys::open(path).with_context(refused)?;
     file.read(limit, visit).with_context(refused)?;
     Ok(file)

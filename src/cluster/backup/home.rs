@@ -153,7 +153,7 @@ impl MomentHome {
                 };
                 (*group < store.groups()).then_some(())?;
                 self.page(*at, *group, || {
-                    store.page_at(*at, (*group, *after), PAGE_BYTES, is_wanted)
+                    store.page_at(*at, *group, *after, PAGE_BYTES, is_wanted)
                 })
             }
             HomeRequest::Find { at, key } => {

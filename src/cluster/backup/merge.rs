@@ -9,12 +9,15 @@ use quorate_core::model::{KeyHasher, Record, RecordRef};
 use quorate_core::ring::Partitions;
 use quorate_store::SavedRecord;
 
-/// The newest record of each key, up to the hash that all pages reach, and that hash. `None`: a page is malformed.
+/// The newest record of each key, up to the hash that all pages reach, and that hash.
+pub(super) type Merged = (Vec<(Bytes, Record)>, Option<u64>);
+
+/// `None`: a page is malformed.
 pub(super) fn merge(
     pages: &[HomePage],
     hasher: KeyHasher,
     partitions: Partitions,
-) -> Option<(Vec<(Bytes, Record)>, Option<u64>)> {
+) -> Option<Merged> {
     let next = pages.iter().filter_map(|page| page.next).min();
     let mut found = BTreeMap::<(u64, &[u8]), Vec<(usize, RecordRef<'_>)>>::new();
     for (place, page) in pages.iter().enumerate() {
@@ -44,7 +47,7 @@ pub(super) fn merge(
         let records = &pages[place].records;
         (is_kept || !is_evicted).then(|| {
             (
-                records.slice_ref(key),
+                Bytes::copy_from_slice(key),
                 record.to_record_with(|value| records.slice_ref(value)),
             )
         })

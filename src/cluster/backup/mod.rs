@@ -18,10 +18,10 @@ use thiserror::Error;
 use tokio::time::sleep;
 
 pub use self::home::{HomePage, HomeRequest, MomentHome};
-use self::merge::merge;
-use crate::log::{LOG_SINCE, holders};
+use self::merge::{Merged, merge};
+use crate::image::{LOG_SINCE, holders};
 use quorate_command::{Held, State, Write, writes_so_far};
-use quorate_core::model::{HlcTime, KeyLock, NodeTag, PartitionId, Record};
+use quorate_core::model::{HlcTime, KeyLock, NodeTag, PartitionId};
 use quorate_core::wire::{FrameReader, call, encode};
 use quorate_net::{Lane, time_budget};
 use quorate_node::context::NodeContext;
@@ -166,7 +166,7 @@ impl<'a> Backup<'a> {
             let state = State::of(Some(&record), at.millis());
             let held = match state.lock() {
                 Some(lock) => {
-                    Box::pin(self.unlock(&cursor, (&key, state), lock, &mut decisions)).await?
+                    Box::pin(self.unlock(&cursor, &key, state, lock, &mut decisions)).await?
                 }
                 None => state.whole(),
             };
@@ -195,7 +195,8 @@ impl<'a> Backup<'a> {
     async fn unlock(
         self,
         cursor: &BackupCursor,
-        (key, state): (&Bytes, State),
+        key: &Bytes,
+        state: State,
         KeyLock { id, .. }: KeyLock,
         decisions: &mut Decisions,
     ) -> Result<Option<Held>, BackupError> {
@@ -206,9 +207,10 @@ impl<'a> Backup<'a> {
             decisions.insert(name.clone(), writes.into_iter().flatten().collect());
         }
         let write = decisions[&name].get(key).unwrap_or(&Write::Nothing);
-        let stage = match write {
-            Write::Staged(staged) => self.find(cursor, staged.stage.clone()).await?,
-            _ => None,
+        let stage = if let Write::Staged(staged) = write {
+            self.find(cursor, staged.stage.clone()).await?
+        } else {
+            None
         };
         state
             .unlocked(write, stage, cursor.at.millis())
@@ -234,12 +236,13 @@ impl<'a> Backup<'a> {
         cursor: &BackupCursor,
         request: &HomeRequest,
         partitions: Vec<PartitionId>,
-    ) -> Result<(Vec<(Bytes, Record)>, Option<u64>), BackupError> {
+    ) -> Result<Merged, BackupError> {
         let node = self.0;
         let time = PAGE_TIME + time_budget(node.timeout, node.collections.record_bytes);
         let pages = self.ask_all(&cursor.members, request, time).await;
         let pages = pages.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let (quorum, hasher, view) = (node.quorum, node.hasher, Arc::clone(&node.view.borrow()));
+        let NodeContext { quorum, hasher, .. } = *node;
+        let view = Arc::clone(&node.view.borrow());
         let need = usize::from(quorum.majority_of_n().max(quorum.n() - quorum.w() + 1));
         for partition in partitions {
             let homes = pages

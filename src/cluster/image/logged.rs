@@ -13,12 +13,12 @@ use quorate_protocol::cut::{Cut, CutReport, LogEnd, LogReport};
 
 /// What the saved copy of a partition is worth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// It is in a sealed image.
+pub(crate) enum CopyStanding {
+    /// The copy is in a sealed image.
     Image,
-    /// It is in a sealed log, which has all kept keys that the node has acknowledged. `has_cache`: the others are there too.
+    /// The copy is in a sealed log, which has all kept keys that the node has acknowledged. `has_cache`: the others are there too.
     Sealed { has_cache: bool },
-    /// It is in a log that may lack its tail.
+    /// The copy is in a log that may lack its tail.
     Trailing,
 }
 
@@ -139,18 +139,17 @@ impl Restart {
     }
 
     /// What the saved copy of a partition is worth, while its seal is set.
-    pub(crate) fn standing(&self, partition: PartitionId) -> Standing {
+    pub(crate) fn standing(&self, partition: PartitionId) -> CopyStanding {
         let Some(log) = self.log_with(partition) else {
-            return Standing::Image;
+            return CopyStanding::Image;
         };
-        let has_moved =
-            self.directory.view().borrow().homes(partition) != self.view.homes(partition);
+        let has_moved = self.log.view.borrow().homes(partition) != self.view.homes(partition);
         if log.sealed.contains(&partition) && !has_moved {
-            Standing::Sealed {
+            CopyStanding::Sealed {
                 has_cache: log.has_cache(partition),
             }
         } else {
-            Standing::Trailing
+            CopyStanding::Trailing
         }
     }
 
@@ -163,7 +162,7 @@ impl Restart {
         })
     }
 
-    /// Whether it is known where the log ends.
+    /// Whether the end of the log is known.
     pub(crate) fn is_settled(&self) -> bool {
         lock(&self.found).is_settled
     }
@@ -192,7 +191,7 @@ impl Restart {
                 end,
                 cuts: self.log.cuts(),
             },
-            ring: self.directory.view().borrow().version(),
+            ring: self.log.view.borrow().version(),
             complete,
             now: self.replica.newest_time(self.clock.wall()),
             saved: self.log.saved(),

@@ -4,9 +4,8 @@
 //! A sealed image is a replica that has paused. Any other one only saves downloads. Nothing of either reaches the store before
 //! [`sync`](super::sync) has compared it with other homes.
 
-pub(crate) mod format;
+mod copies;
 mod logged;
-mod records;
 mod save;
 
 use std::collections::BTreeSet;
@@ -17,18 +16,19 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
-pub use self::format::{Flaw, Image};
-use self::format::{Label, Owner};
+pub use self::copies::SavedCopies;
+pub(crate) use self::copies::{LOG_SINCE, holders, log_reports};
+pub(crate) use self::logged::CopyStanding;
 use self::logged::FoundLog;
-pub(crate) use self::logged::Standing;
-pub use self::records::RecordSet;
 pub use self::save::Saving;
 use super::log::WriteLog;
 use super::membership::Directory;
+pub use crate::image_file::format::{Flaw, Image};
+use crate::image_file::format::{Label, Owner};
+pub use crate::image_file::records::RecordSet;
+use crate::image_file::{owner, saved_flushes};
 use quorate_config::Persist;
-use quorate_core::model::{
-    Database, HlcTime, KeyHasher, Lead, NodeTag, PartitionId, Version, lock,
-};
+use quorate_core::model::{Database, HlcTime, KeyHasher, Lead, PartitionId, Version, lock};
 use quorate_core::ring::View;
 use quorate_env::{AwaitedFile, Clock, Disk, DiskError, LongFile};
 use quorate_node::clock::agreed_clock::AgreedClock;
@@ -42,7 +42,7 @@ pub struct Restart {
     persist: Mutex<Persist>,
     /// The log of this run.
     pub log: Arc<WriteLog>,
-    directory: Arc<dyn Directory>,
+    is_proxy: bool,
     agreed: Arc<AgreedClock>,
     /// The ring in which this node has started.
     pub(crate) view: Arc<View>,
@@ -93,19 +93,19 @@ impl Restart {
     pub fn open(
         node: &NodeContext,
         replica: Arc<Replica>,
-        directory: Arc<dyn Directory>,
+        directory: &Arc<dyn Directory>,
         agreed: Arc<AgreedClock>,
         config: Config,
     ) -> Result<Arc<Self>, DiskError> {
         let view = Arc::clone(&node.view.borrow());
         let disk = &node.env.disk;
         let this = Arc::new(Self {
-            owner: owner(node.self_tag, &view, &*directory),
+            owner: owner(node.self_tag, &view, &**directory),
             view,
             log: WriteLog::new(
                 node.env.clone(),
                 Arc::clone(&replica),
-                Arc::clone(&directory),
+                directory,
                 node.self_tag,
             )?,
             replica,
@@ -115,7 +115,7 @@ impl Restart {
             persist: Mutex::new(config.persist),
             config,
             last_incarnation: directory.last_incarnation(),
-            directory,
+            is_proxy: directory.attachment().is_some(),
             agreed,
             awaited: Mutex::new(disk.take_handed_image()),
             found: Mutex::default(),
@@ -317,9 +317,9 @@ impl Restart {
             && lock(&self.found).left.remove(&partition)
         {
             if log.is_some() {
-                self.report_log(flaw)
+                self.report_log(flaw);
             } else {
-                self.report(flaw)
+                self.report(flaw);
             }
             self.replica.seals.set(partition, false);
         }
@@ -403,7 +403,7 @@ impl Restart {
     }
 
     fn logs(&self) -> bool {
-        self.wants_log() && self.directory.attachment().is_none()
+        self.wants_log() && !self.is_proxy
     }
 
     /// The partitions that may still be read.
@@ -423,7 +423,8 @@ impl Restart {
     /// Removes the files of the last run after their use, so that deleted values do not stay on disk. It blocks.
     pub(crate) fn close(&self) {
         let mut found = lock(&self.found);
-        let (image, has_flaw) = (found.image.take(), found.has_flawed_log);
+        let image = found.image.take();
+        let has_flaw = found.has_flawed_log;
         found.is_settled |= found.log.take().is_some();
         drop(found);
         self.log.on_restored(has_flaw);
@@ -456,29 +457,6 @@ impl Restart {
             .partitions
             .all()
             .filter(|partition| self.view.homes(*partition).contains(&self.owner.node))
-    }
-}
-
-/// The version up to which each database was flushed, by its number.
-pub(crate) fn saved_flushes(replica: &Replica) -> Vec<(u8, Version)> {
-    let flushes = replica.flushes.all();
-    let numbered = flushes
-        .iter()
-        .filter_map(|(database, up_to)| Some((u8::try_from(database.number()).ok()?, up_to)));
-    numbered.collect()
-}
-
-pub(crate) fn owner(node: NodeTag, view: &View, directory: &dyn Directory) -> Owner {
-    let keeper = directory.keeper();
-    Owner {
-        cluster: view.params().cluster.clone(),
-        partitions: view.params().partitions.count(),
-        node,
-        ring: keeper
-            .as_ref()
-            .and_then(|keeper| keeper.record())
-            .map_or_default(|record| record.ring),
-        disk: keeper.map_or_default(|keeper| keeper.disk_id()),
     }
 }
 

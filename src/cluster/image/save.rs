@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tracing::{error, info, warn};
 
-use super::format::{ImageWriter, Label, Section};
-use super::{OPENED, Restart, SEALED, SavedRecord, Standing, UNFINISHED, owner, saved_flushes};
+use super::{CopyStanding, OPENED, Restart, SEALED, SavedRecord, UNFINISHED, owner, saved_flushes};
+use crate::image_file::format::{ImageWriter, Label, Section};
 use crate::membership::Directory;
 use quorate_config::Persist;
 use quorate_core::model::{CacheRules, HlcTime};
@@ -35,6 +35,7 @@ impl Saving {
         wait_max: Duration,
     ) -> Self {
         let view = directory.last_view(wait_max);
+        restart.log.identity();
         let label = Label {
             owner: owner(restart.owner.node, &view, directory),
             epoch: view.version(),
@@ -64,7 +65,7 @@ impl Saving {
                 restart.await_image();
                 let is_unrestored = |partition| {
                     restart.replica.seals.has(partition)
-                        && restart.standing(partition) == Standing::Image
+                        && restart.standing(partition) == CopyStanding::Image
                 };
                 if self.seal_log() && !restart.held().any(is_unrestored) {
                     self.write_cache(time_max, on_group);
@@ -85,7 +86,7 @@ impl Saving {
         let replica = &restart.replica;
         let whole = self.view.params().partitions.all().filter(|&partition| {
             let is_sealed = replica.seals.has(partition)
-                && matches!(restart.standing(partition), Standing::Sealed { .. });
+                && matches!(restart.standing(partition), CopyStanding::Sealed { .. });
             is_sealed || replica.is_complete(partition)
         });
         let is_sealed = restart.log.seal(self.label.epoch, whole.collect());
@@ -109,7 +110,7 @@ impl Saving {
         {
             Ok(()) => info!("saved this node's cache keys"),
             Err(error) => {
-                error!(%error, "cannot save this node's cache keys: it will start without them")
+                error!(%error, "cannot save this node's cache keys: it will start without them");
             }
         }
     }

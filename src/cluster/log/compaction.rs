@@ -11,7 +11,7 @@ use tracing::{debug, info, warn};
 
 use super::format::{Content, FileName, remove_files, remove_runs, set_aside};
 use super::writer::{LogStatus, WriteLog};
-use crate::image::format::{ImageWriter, Label, Section};
+use crate::image_file::format::{ImageWriter, Label, Section};
 use quorate_core::model::{Backoff, HlcTime, PartitionId, lock};
 use quorate_env::{DiskError, give_way};
 
@@ -210,9 +210,9 @@ impl WriteLog {
                 }
             }
             if has_flaw {
-                set_aside(&*log.env.disk, log.run)
+                set_aside(&*log.env.disk, log.run);
             } else {
-                remove_runs(&*log.env.disk, log.run)
+                remove_runs(&*log.env.disk, log.run);
             }
             log.status.send_modify(|status| status.ends_earlier = None);
             true

@@ -1,4 +1,4 @@
-//! The files of a write log. Blocks and images have the [format of images](crate::image::format).
+//! The files of a write log. Blocks and images have the format of images.
 //!
 //! ```text
 //! segment: "QUORATEL" | format 4 | label | frame | frame | ...
@@ -16,7 +16,7 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use tracing::debug;
 
-use crate::image::format::{Flaw, Owner, Reader, block, measure, read_checked};
+use crate::image_file::format::{Flaw, Owner, Reader, block, measure, read_checked};
 use quorate_core::model::{CacheRules, HlcTime, PartitionId, Version};
 use quorate_env::{Disk, DiskError, LongFile};
 use quorate_protocol::cut::Cut;
@@ -187,14 +187,14 @@ pub(super) fn encode_frame(
 }
 
 /// Reads the frames of a segment.
-pub(super) struct Frames<'a> {
+pub(super) struct SegmentReader<'a> {
     reader: Reader<'a>,
     seed: u64,
     /// Whether the segment ends in a part of a frame.
     pub(super) is_torn: bool,
 }
 
-impl<'a> Frames<'a> {
+impl<'a> SegmentReader<'a> {
     pub(super) fn open(file: &'a dyn LongFile) -> Result<(Self, SegmentLabel), Flaw> {
         let mut reader = Reader {
             file,
@@ -315,7 +315,7 @@ mod tests {
     /// How many frames are read with their chunks.
     fn count(file: Vec<u8>) -> Result<usize, Flaw> {
         let file: &dyn LongFile = &{ file };
-        let (mut frames, _) = Frames::open(file)?;
+        let (mut frames, _) = SegmentReader::open(file)?;
         let mut count = 0;
         while let Some((frame, at)) = frames.next()? {
             let (_, bytes, checksum) = frame.chunks[0];

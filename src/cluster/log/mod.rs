@@ -4,14 +4,11 @@
 //! only read, and are removed when this run has saved all that they hold.
 
 mod compaction;
-mod copies;
 mod format;
 mod replay;
 mod runs;
 mod writer;
 
-pub use self::copies::SavedCopies;
-pub(crate) use self::copies::{LOG_SINCE, holders, log_reports};
 pub use self::format::rejected_files;
 pub(crate) use self::format::set_aside;
 pub(crate) use self::runs::SavedLog;

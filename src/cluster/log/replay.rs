@@ -8,13 +8,13 @@ use quorate_core::model::{HlcTime, PartitionId, RecordRef, StoredCollection, pat
 use quorate_store::{LogEntry, SavedRecord, base_name};
 
 /// The records of one partition.
-pub(super) struct Replay<'a> {
+pub(super) struct PartitionReplay<'a> {
     places: HashMap<&'a [u8], usize>,
     /// Each with its value, if that is the result of differences.
     records: Vec<(SavedRecord<'a>, Option<Box<StoredCollection>>)>,
 }
 
-impl<'a> Replay<'a> {
+impl<'a> PartitionReplay<'a> {
     /// `None`: the records are malformed.
     pub(super) fn of_image(mut records: &'a [u8]) -> Option<Self> {
         let mut replay = Self {

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use super::format::{Content, Facts, FileName, Frame, Frames};
-use super::replay::{Replay, split};
-use crate::image::format::{Flaw, Image, Owner, read_checked};
+use super::format::{Content, Facts, FileName, Frame, SegmentReader};
+use super::replay::{PartitionReplay, split};
+use crate::image_file::format::{Flaw, Image, Owner, read_checked};
 use quorate_core::model::{CacheRules, HlcTime, PartitionId, Version, lock};
 use quorate_env::{Disk, LongFile};
 use quorate_protocol::cut::{Cut, LogEnd};
@@ -207,7 +207,7 @@ impl Run {
         let mut is_torn = false;
         for (name, number) in segments.zip(first..) {
             let file = disk.open_long(&name.to_string())?.ok_or(Flaw::Truncated)?;
-            let (mut frames, label) = Frames::open(&*file)?;
+            let (mut frames, label) = SegmentReader::open(&*file)?;
             if label.follows_gap && (image.is_none() || name.number > first) {
                 break;
             }
@@ -293,7 +293,7 @@ impl Run {
                 None => Default::default(),
             };
         let entries = self.entries(partition)?;
-        let mut replay = Replay::of_image(&saved).ok_or(Flaw::Malformed)?;
+        let mut replay = PartitionReplay::of_image(&saved).ok_or(Flaw::Malformed)?;
         // A record beyond the last mark comes from a clock that was reset since.
         replay
             .apply(&entries, |time| time > self.mark || is_cut(time))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -12,9 +12,11 @@ use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
 use super::format::{Content, Facts, FileName, Frame, SegmentLabel, encode_frame, encode_label};
-use crate::image::{owner, saved_flushes};
+use crate::image_file::format::Owner;
+use crate::image_file::{owner, saved_flushes};
 use crate::membership::Directory;
 use quorate_core::model::{CacheRules, HlcTime, Millis, NodeTag, PartitionId, lock};
+use quorate_core::ring::View;
 use quorate_env::{DiskError, Env};
 use quorate_node::replica::Replica;
 use quorate_protocol::cut::{CUT_REACH, Cut};
@@ -25,7 +27,11 @@ pub struct WriteLog {
     pub(super) env: Env,
     pub(super) replica: Arc<Replica>,
     pub(super) store: Arc<Store>,
-    directory: Arc<dyn Directory>,
+    /// The log outlives the node, whose directory holds its sockets and journals.
+    directory: Weak<dyn Directory>,
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    /// Whose log it is, and the incarnation, as the directory last had them.
+    identity: Mutex<(Owner, u64)>,
     own: NodeTag,
     /// The number in the names of its files.
     pub(crate) run: u64,
@@ -116,7 +122,7 @@ impl WriteLog {
     pub(crate) fn new(
         env: Env,
         replica: Arc<Replica>,
-        directory: Arc<dyn Directory>,
+        directory: &Arc<dyn Directory>,
         own: NodeTag,
     ) -> Result<Arc<Self>, DiskError> {
         let news = Arc::<Notify>::default();
@@ -130,7 +136,9 @@ impl WriteLog {
             env,
             replica,
             store,
-            directory,
+            directory: Arc::downgrade(directory),
+            view: directory.view(),
+            identity: Mutex::default(),
             own,
             files: Mutex::default(),
             status: watch::Sender::default(),
@@ -140,13 +148,14 @@ impl WriteLog {
             compacted_from: AtomicU64::new(COMPACTED_FROM),
         };
         log.follow_memory();
+        log.identity();
         Ok(Arc::new(log))
     }
 
     /// Logs all changes from now on.
     pub(crate) fn turn_on(&self) {
         self.store.unsaved.set_on(true);
-        let all = self.directory.view().borrow().params().partitions.all();
+        let all = self.view.borrow().params().partitions.all();
         all.filter(|partition| self.replica.is_complete(*partition))
             .for_each(|partition| self.store.unsaved.on_complete(partition));
     }
@@ -156,9 +165,9 @@ impl WriteLog {
         if self.store.unsaved.is_on() != is_on {
             self.on_gap(None);
             if is_on {
-                self.turn_on()
+                self.turn_on();
             } else {
-                self.store.unsaved.set_on(false)
+                self.store.unsaved.set_on(false);
             }
             self.status.send_modify(|_| {});
         }
@@ -189,7 +198,7 @@ impl WriteLog {
         self.compacted_from.store(bytes, Ordering::Relaxed);
     }
 
-    /// Its state. `None`: it is off.
+    /// The state of the log. `None`: it is off.
     #[must_use]
     pub fn status(&self) -> Option<LogStatus> {
         self.store
@@ -289,7 +298,7 @@ impl WriteLog {
 
     /// A log belongs to a ring, which may get another ID while nothing is written.
     async fn follow_ring(&self) {
-        let mut views = self.directory.view();
+        let mut views = self.view.clone();
         let mut known = views.borrow().version();
         while let Ok(epoch) = views
             .wait_for(|view| view.version() != known)
@@ -347,7 +356,8 @@ impl WriteLog {
         let Some(seed) = files.seed else { return };
         let mut facts = self.facts(files);
         facts.epoch = seal.as_ref().map_or(facts.epoch, |(epoch, _)| *epoch);
-        let (has_entries, wants_image) = (batch.has_entries(), batch.wants_image);
+        let has_entries = batch.has_entries();
+        let wants_image = batch.wants_image;
         let newest = if batch.completed.is_empty() {
             batch.newest
         } else {
@@ -389,7 +399,7 @@ impl WriteLog {
     /// Lets later frames go to a new file. It gets its name only when its label is synced.
     pub(super) fn begin_segment(&self, files: &mut Files) {
         let label = SegmentLabel {
-            incarnation: self.directory.incarnation(),
+            incarnation: self.identity().1,
             number: files.label.as_ref().map_or_default(|last| last.number + 1),
             follows_gap: self.status.borrow().has_gap,
             completed: files.completed.clone(),
@@ -435,11 +445,18 @@ impl WriteLog {
         }
     }
 
+    pub(crate) fn identity(&self) -> (Owner, u64) {
+        if let Some(directory) = self.directory.upgrade() {
+            let view = Arc::clone(&self.view.borrow());
+            *lock(&self.identity) = (owner(self.own, &view, &*directory), directory.incarnation());
+        }
+        lock(&self.identity).clone()
+    }
+
     fn facts(&self, files: &Files) -> Facts {
-        let view = Arc::clone(&self.directory.view().borrow());
         Facts {
-            owner: owner(self.own, &view, &*self.directory),
-            epoch: view.version(),
+            owner: self.identity().0,
+            epoch: self.view.borrow().version(),
             rules: self.store.unsaved.rules(),
             flushes: saved_flushes(&self.replica),
             cuts: self.cuts(),

@@ -42,9 +42,7 @@ use super::membership::{Birth, BirthWait, Details, Directory, HINTS_FOR_MAX, Loa
 use super::sync::transfers::Transfers;
 use super::workers::clock_probe::ClockProbe;
 use crate::image::{Restart, Saving};
-use quorate_core::model::{
-    Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version, lock,
-};
+use quorate_core::model::{Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, Version, lock};
 use quorate_core::ring::{Member, Phase, View};
 use quorate_core::wire::StopIntent;
 use quorate_env::Env;
@@ -120,9 +118,9 @@ pub struct NodeStatus {
 /// A member whose kept keys take most of its memory.
 #[derive(Debug, Clone)]
 pub struct FillingMember {
-    /// Its name.
+    /// The member's name.
     pub id: NodeId,
-    /// Whether it refuses writes.
+    /// Whether the member refuses writes.
     pub is_full: bool,
     /// How much of its limit eviction cannot free.
     pub kept_percent: Option<u8>,
@@ -310,27 +308,32 @@ impl NodeStatus {
         (self.env.clock.monotonic() - self.started).as_secs()
     }
 
-    /// Keys in the whole ring. Exact if this node is a home of all partitions; otherwise the sum of what all
-    /// nodes hold, as last gossiped, divided by the number of replicas.
+    /// Keys in the whole ring. Exact if this node is a complete home of all partitions; otherwise estimated from what the
+    /// members hold that are not syncing, as last gossiped.
     #[must_use]
     pub fn ring_keys(&self) -> u64 {
         let view = self.coordinator.view();
-        if u32::try_from(view.homes_held(self.self_id.tag()))
-            == Ok(view.params().partitions.count())
-        {
-            return self.store.keys();
+        let partitions = u64::from(view.params().partitions.count());
+        let held = |id: &NodeId| view.homes_held(id.tag()) as u64;
+        let own =
+            (self.syncing_partitions() == 0).then(|| (self.store.keys(), held(&self.self_id)));
+        if let Some((keys, _)) = own.filter(|(_, held)| *held == partitions) {
+            return keys;
         }
         let loads = self.membership.loads();
-        let others = view
-            .members()
+        let others = loads
             .iter()
-            .filter(|member| member.id != self.self_id);
-        let theirs = others
-            .filter_map(|m| loads.get(&m.id))
-            .map(|load| load.keys)
-            .sum::<u64>();
-        let copies = view.homes(PartitionId(0)).len().max(1) as u64;
-        (self.store.keys() + theirs + copies / 2) / copies
+            .filter(|(id, load)| **id != self.self_id && !load.is_syncing);
+        let all = others
+            .map(|(id, load)| (load.keys, held(id)))
+            .chain(own)
+            .filter(|(_, held)| *held > 0);
+        let (keys, held) = all.fold((0_u64, 0), |sum, (keys, held)| {
+            (sum.0.saturating_add(keys), sum.1 + held)
+        });
+        (keys.saturating_mul(partitions).saturating_add(held / 2))
+            .checked_div(held)
+            .unwrap_or_else(|| self.store.keys())
     }
 
     /// Notes the newest epoch, and returns the last change that has ended.

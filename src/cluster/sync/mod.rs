@@ -125,7 +125,7 @@ struct Progress {
 struct Leaving(BTreeMap<NodeTag, Instant>);
 
 impl Leaving {
-    /// Those from which nothing is expected any more.
+    /// The nodes from which nothing is expected any more.
     fn lost(&mut self, view: &View, now: Instant) -> BTreeSet<NodeTag> {
         let is_leaving =
             |member: &&Member| member.state == MemberState::Leaving && !member.reachable;

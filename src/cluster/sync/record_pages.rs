@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zstd::bulk::Compressor;
 
 use super::buckets::Buckets;
-use crate::image::{Restart, Standing};
+use crate::image::{CopyStanding, Restart};
 use quorate_core::model::{Digest, PartitionId, Version, lock};
 use quorate_core::wire::call::{self, ScanReply};
 use quorate_core::wire::{Answer, FrameReader, PageCheck, WireRecord, encode};
@@ -250,7 +250,7 @@ impl PageReader {
         room: &mut usize,
     ) -> Option<RecordPage> {
         let restart = self.restart.get()?;
-        let is_intact = restart.standing(slice.partition) != Standing::Trailing;
+        let is_intact = restart.standing(slice.partition) != CopyStanding::Trailing;
         ((is_intact || restart.is_settled()) && restart.has_resumed()).then_some(())?;
         let sealed = restart.with_newer(slice.partition, &newer.keys.hashes)?;
         let equal = buckets.equal_in(&sealed.states());

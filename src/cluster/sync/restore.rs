@@ -14,8 +14,8 @@ use super::record_pages::RecordPage;
 use super::sealed::{SealStep, SealedCopy};
 use super::transfers::{PagePatience, Transfers};
 use super::{Leaving, read_pages};
-use crate::image::{Flaw, Restart, Standing};
-use crate::log::LOG_SINCE;
+use crate::image::LOG_SINCE;
+use crate::image::{CopyStanding, Flaw, Restart};
 use quorate_core::model::{Backoff, NodeTag, PartitionId, Stamp, lock};
 use quorate_core::ring::View;
 use quorate_net::Lane;
@@ -132,17 +132,17 @@ impl Restorer {
             .iter()
             .all(|home| is_up(view, *home) || lost.contains(home));
         match self.restart.standing(partition) {
-            Standing::Image if homes != self.restart.view.homes(partition) => {
-                self.restart.report(&Flaw::Moved)
+            CopyStanding::Image if homes != self.restart.view.homes(partition) => {
+                self.restart.report(&Flaw::Moved);
             }
-            Standing::Trailing if !homes.contains(&self.node.self_tag) => {}
-            Standing::Image => return up >= self.need(view),
-            Standing::Sealed { .. } => return has_all || up >= self.need(view),
+            CopyStanding::Trailing if !homes.contains(&self.node.self_tag) => {}
+            CopyStanding::Image => return up >= self.need(view),
+            CopyStanding::Sealed { .. } => return has_all || up >= self.need(view),
             // For 0.4.0; goes in 0.6.0. Without a report, only its pages show that a home is complete.
-            Standing::Trailing if !self.node.versions.all_know(LOG_SINCE) => {
+            CopyStanding::Trailing if !self.node.versions.all_know(LOG_SINCE) => {
                 return up > 1 && self.restart.is_settled();
             }
-            Standing::Trailing => return has_all && self.restart.is_settled(),
+            CopyStanding::Trailing => return has_all && self.restart.is_settled(),
         }
         seals.set(partition, false);
         false
@@ -159,7 +159,8 @@ impl Restorer {
         while self.node.view.borrow().version() == pass.view.version() {
             self.restart.log.keep_up().await;
             let batch = self.next_batch(pass)?;
-            let (view, lost) = (Arc::clone(&pass.view), pass.lost.clone());
+            let view = Arc::clone(&pass.view);
+            let lost = pass.lost.clone();
             let mut copies = self
                 .aside(move |this| {
                     Vec::from_iter(
@@ -310,7 +311,7 @@ impl Restorer {
                 }
             }
             SealStep::Unseal => {
-                if copy.standing == Standing::Image {
+                if copy.standing == CopyStanding::Image {
                     self.restart.report(&Flaw::Unconfirmed);
                 }
                 replica.seals.set(partition, false);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::buckets::Buckets;
 use super::received_pages::PageContent;
 use super::record_pages::RecordPage;
-use crate::image::{RecordSet, SavedRecord, Standing};
+use crate::image::{CopyStanding, RecordSet, SavedRecord};
 use quorate_core::model::{KeyHasher, Mergeable, Millis, NodeTag, PartitionId, Version};
 use quorate_store::{KeyState, ScanSlice};
 
@@ -17,7 +17,7 @@ pub(super) struct SealedCopy {
     states: Vec<KeyState>,
     /// The homes that are still to be asked; the last one is being asked.
     homes: Vec<NodeTag>,
-    pub(super) standing: Standing,
+    pub(super) standing: CopyStanding,
     /// How many homes must be *intact*: complete or sealed.
     need: usize,
     has_silent: bool,
@@ -52,7 +52,7 @@ impl SealedCopy {
     pub(super) fn new(
         partition: PartitionId,
         own: RecordSet,
-        standing: Standing,
+        standing: CopyStanding,
         homes: Vec<NodeTag>,
         need: usize,
         now: Millis,
@@ -77,18 +77,18 @@ impl SealedCopy {
 
     pub(super) fn next(&self) -> SealStep {
         match self.homes.last() {
-            _ if self.has_enough() && self.standing == Standing::Trailing => SealStep::Unseal,
+            _ if self.has_enough() && self.standing == CopyStanding::Trailing => SealStep::Unseal,
             _ if self.has_enough() => SealStep::Restore,
             Some(home) => SealStep::Ask(*home),
             None if self.has_silent => SealStep::Wait,
-            None if self.standing == Standing::Image => SealStep::Unseal,
+            None if self.standing == CopyStanding::Image => SealStep::Unseal,
             // All homes have answered, and together they have all that is left.
             None => SealStep::Restore,
         }
     }
 
     fn has_enough(&self) -> bool {
-        self.intact.len() + usize::from(self.standing != Standing::Trailing) >= self.need
+        self.intact.len() + usize::from(self.standing != CopyStanding::Trailing) >= self.need
     }
 
     pub(super) const fn slice(&self) -> ScanSlice {
@@ -126,7 +126,7 @@ impl SealedCopy {
         got.after = page.next;
         got.floor = got.floor.max(page.floor);
         got.has_gaps |= !is_intact;
-        if got.has_gaps && self.standing == Standing::Image {
+        if got.has_gaps && self.standing == CopyStanding::Image {
             self.homes.pop();
         } else if page.next.is_some() {
             self.receiving = got;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::restore::Restorer;
-use crate::image::Standing;
-use crate::log::{LOG_SINCE, holders, log_reports};
+use crate::image::CopyStanding;
+use crate::image::{LOG_SINCE, holders, log_reports};
 use quorate_core::model::{NodeTag, PartitionId};
 use quorate_core::ring::View;
 use quorate_protocol::cut::{Cut, LogReport};
@@ -14,12 +14,15 @@ impl Restorer {
     /// Leaves those logged partitions to the sync of which enough other homes are complete, and decides the cuts.
     pub(super) async fn consult_members(self: &Arc<Self>, view: &View, lost: &BTreeSet<NodeTag>) {
         let seals = &self.replica.seals;
+        // The sync takes the most useful records first, if not all fit.
+        let is_full = !self.replica.has_room_for_copies() || self.replica.is_full();
         let lacking = Vec::from_iter(view.params().partitions.all().filter(|&partition| {
             seals.has(partition)
-                && matches!(
-                    self.restart.standing(partition),
-                    Standing::Trailing | Standing::Sealed { has_cache: false }
-                )
+                && match self.restart.standing(partition) {
+                    CopyStanding::Image => false,
+                    CopyStanding::Sealed { has_cache } => !has_cache || is_full,
+                    CopyStanding::Trailing => true,
+                }
         }));
         if lacking.is_empty() {
             return;

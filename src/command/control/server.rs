@@ -187,7 +187,11 @@ pub(crate) fn wait_for_fsync(call: Call<'_>) -> Parsed<'_> {
         0 => usize::from(local == 1),
         replicas => replicas.saturating_add(1),
     };
-    Ok(ServerCommand::WaitAof { copies, timeout })
+    Ok(ServerCommand::WaitAof {
+        is_local: local == 1,
+        copies,
+        timeout,
+    })
 }
 
 /// `BGSAVE [SCHEDULE]`

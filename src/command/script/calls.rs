@@ -188,7 +188,9 @@ impl Calls<'_> {
                 .answer(command)
                 .unwrap_or_else(|| Reply::error(NO_SERVER)),
             C::Wait { .. } => limit.answer(command).unwrap_or(Reply::Integer(0)),
-            C::WaitAof { .. } => Reply::saved_copies(0),
+            C::WaitAof { .. } => limit
+                .answer(command)
+                .unwrap_or_else(|| Reply::saved_copies(0)),
             C::ConfigGet { .. }
             | C::Compact(_)
             | C::ConfigSet { .. }

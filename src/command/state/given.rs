@@ -76,10 +76,11 @@ impl State {
         stage: Option<Bytes>,
         now: Millis,
     ) -> Result<Option<Held>, Damaged> {
-        match write {
-            Write::Staged(staged) => self.unlock(&staged.write(stage), now),
-            _ => self.unlock(write, now),
-        }?;
+        if let Write::Staged(staged) = write {
+            self.unlock(&staged.write(stage), now)?;
+        } else {
+            self.unlock(write, now)?;
+        }
         Ok(self.whole())
     }
 

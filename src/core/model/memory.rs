@@ -211,16 +211,17 @@ impl MemoryLimit {
         self.policy() != EvictionPolicy::None && !self.has_no_victims()
     }
 
-    /// The memory that one request may take with all its copies. It has no limit if eviction can make room. Otherwise it is
-    /// what is left of the limit, but always enough to read and to move the largest value.
+    /// The memory that one request may take with all its copies. It has no limit of its own if eviction can make room, or on a node
+    /// that is nearly empty, like a proxy. Otherwise it is what is left of the limit, but always enough to read and to move the largest value.
     #[must_use]
     #[inline]
     pub fn request_bytes(&self) -> usize {
-        if self.has_victims() {
+        let limit = self.bytes.load(Ordering::Relaxed);
+        let records = self.records.load(Ordering::Relaxed);
+        if self.has_victims() || records < limit / 8 {
             return usize::MAX;
         }
-        let limit = self.bytes.load(Ordering::Relaxed);
-        let taken = self.records.load(Ordering::Relaxed) + self.resting.load(Ordering::Relaxed);
+        let taken = records + self.resting.load(Ordering::Relaxed);
         let left = limit.saturating_sub(taken + self.margin());
         let least = self.copies.load(Ordering::Relaxed) / TRANSFER_COPIES * COPIES;
         let least = (least + REQUEST_BYTES_MIN).max(limit / 32);

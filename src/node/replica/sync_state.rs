@@ -231,7 +231,7 @@ impl Replica {
         }
     }
 
-    /// These partitions have come back at this time with too few of their copies, so they may lack any key.
+    /// Notes partitions that have come back at this time with too few of their copies, so they may lack any key.
     pub fn note_loss(&self, partitions: impl IntoIterator<Item = PartitionId>, at: Millis) {
         let (last, all) = &mut *lock(&self.losses);
         *last = at.max(*last);

@@ -16,7 +16,7 @@ impl Transactions {
     /// Looks for old locks in this node's records, for as long as the tasks of the node run.
     pub(super) async fn unlock_forgotten(self) {
         let node = &self.0.node;
-        for round in 1_u64.. {
+        for round in 1..=u64::MAX {
             // Not all nodes at the same time.
             sleep(EVERY.mul_f64(0.5 + node.env.rng.fraction())).await;
             self.0.kept_values.sweep(node.env.clock.monotonic());

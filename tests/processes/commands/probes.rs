@@ -46,17 +46,17 @@ fn every_command_of_valkey_exists_or_is_unknown_in_its_words() {
         }
     }
     assert!(lacking > 10, "{lacking}");
-    assert!(ours.call("BGSAVE").contains("`quorate export`"));
+    assert!(ours.call("SAVE").contains("`quorate export`"));
 }
 
 #[test]
 #[ignore = "slow: real processes"]
-fn waitaof_replies_as_a_redis_without_that_file() {
+fn without_a_log_waitaof_replies_as_a_redis_without_that_file() {
     let Some(valkey) = Redis::valkey(&[]) else {
         return skipped("WAITAOF", "run tests/clients/install");
     };
-    let ring = Deployed::shared();
-    let alone = Cluster::start(1, &[SCRIPT_TIMEOUT]);
+    let ring = Deployed::own(&["persist=off"]);
+    let alone = Cluster::start(1, &[SCRIPT_TIMEOUT, "persist=off"]);
     for node in [&alone.nodes[0], &ring.nodes[MEMBER], &ring.nodes[PROXY]] {
         for hello in ["HELLO 2", "HELLO 3"] {
             let mut both = [&valkey.address, &node.resp].map(|to| Client::new(to, &[hello]));

@@ -463,8 +463,8 @@ fn evictions_are_reported_through_a_proxy() {
     run::<()>(source, "DEBUG POPULATE 100 key 10000");
     assert!(!succeeds(&cluster, proxy, &import).contains("evicted"));
     run::<()>(source, "DEBUG POPULATE 12000 key 10000");
-    let text = succeeds(&cluster, proxy, &import);
-    assert!(text.contains("has evicted keys"), "{text}");
+    let (text, is_ok) = transfer(&cluster, proxy, &import);
+    assert!(!is_ok && text.contains("has evicted keys"), "{text}");
 }
 
 #[test]

@@ -5,7 +5,12 @@ use support::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT};
 
 use super::{eval, must, peak_mib, repeat};
 
-const SETTINGS: &[&str] = &["max_memory=256MiB", FEW_PARTITIONS, LOAD_TIMEOUT];
+const SETTINGS: &[&str] = &[
+    "max_memory=256MiB",
+    "cache=all",
+    FEW_PARTITIONS,
+    LOAD_TIMEOUT,
+];
 
 #[test]
 #[ignore = "slow: real processes"]

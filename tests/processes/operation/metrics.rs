@@ -100,11 +100,11 @@ const TOPICS: [(&str, &str); 10] = [
     ("Repair", "entropy"),
     (
         "Data and nodes",
-        "store partitions ring transfer peer proxies gossip settings ready",
+        "store partitions log_ lost_ last_loss ring transfer peer proxies gossip settings ready",
     ),
     ("Certificates", "certificate"),
     (
         "Process",
-        "process memory collection largest writes_out_of_memory evict floor build uptime panics_",
+        "process memory kept_memory collection largest writes_out_of_memory evict floor build uptime panics_",
     ),
 ];

@@ -40,8 +40,8 @@ fn no_command_route_or_log_line_shows_the_key_of_another_user() {
     expect(&mut shop, "QUORATE EXPORT 0 *", "NOPERM");
     expect(&mut blog, "QUORATE EXPORT 0 *", "secret");
     let page = |path| http_get(&cluster.nodes[0].http, path).unwrap();
-    eventually("the page warns of the queue", PATIENCE, || {
-        page("/status.json").contains("can be evicted")
+    eventually("the page has findings", PATIENCE, || {
+        page("/status.json").contains("\"check\"")
     });
     for path in [
         "/",

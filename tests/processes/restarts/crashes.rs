@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use quorate::env::{Clock, SystemClock};
 use redis::{Commands, Connection, RedisResult};
 use support::images::retried;
 use support::scale::scaled;
@@ -67,9 +68,11 @@ fn crash_repeatedly(mut cluster: Cluster, victims: impl Fn(usize) -> Vec<usize>)
             [0, 1, 2, 3].map(|node| cluster.connect(node % nodes));
         let repeat = |step: &mut dyn FnMut(usize) -> RedisResult<()>| {
             let numbers = (0..).take_while(|_| is_running.load(Ordering::Relaxed));
-            Vec::from_iter(
-                numbers.filter_map(|number| step(number).ok().map(|()| (number, Instant::now()))),
-            )
+            Vec::from_iter(numbers.filter_map(|number| {
+                step(number)
+                    .ok()
+                    .map(|()| (number, SystemClock.monotonic()))
+            }))
         };
         let job = |number| format!("{round}-{number}");
         thread::scope(|scope| {
@@ -90,7 +93,10 @@ fn crash_repeatedly(mut cluster: Cluster, victims: impl Fn(usize) -> Vec<usize>)
             });
             let pushes = scope.spawn(|| repeat(&mut |number| producer.rpush("jobs", job(number))));
             thread::sleep(Duration::from_millis(3_000 + 137 * (round as u64 % 8)));
-            let kept_until = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
+            let kept_until = SystemClock
+                .monotonic()
+                .checked_sub(Duration::from_secs(1))
+                .unwrap();
             let ids = Vec::from_iter(
                 victims(round)
                     .into_iter()
@@ -115,26 +121,29 @@ fn crash_repeatedly(mut cluster: Cluster, victims: impl Fn(usize) -> Vec<usize>)
             cluster.restart(node);
         }
         eventually("it is back", PATIENCE, || cluster.settled());
-        let client = &mut cluster.connect(0);
-        let balances =
-            (0..7).map(|account| retried(|| client.get::<_, Option<i64>>(account)).unwrap_or(0));
-        assert_eq!(balances.sum::<i64>(), 0, "round {round}");
-        let (waiting, done): (Vec<String>, BTreeSet<String>) = retried(|| {
-            redis::pipe()
-                .atomic()
-                .lrange("jobs", 0, -1)
-                .smembers("done")
-                .query(client)
-        });
-        assert!(
-            waiting.iter().all(|job| !done.contains(job)),
-            "round {round}: a job stands twice"
-        );
-        let found = BTreeSet::from_iter(waiting.into_iter().chain(done));
-        assert_eq!(promised.difference(&found).next(), None, "round {round}");
+        check(&mut cluster.connect(0), &promised, round);
     }
     assert!(!promised.is_empty());
     cluster.assert_no_panic();
+}
+
+fn check(client: &mut Connection, promised: &BTreeSet<String>, round: usize) {
+    let balances =
+        (0..7).map(|account| retried(|| client.get::<_, Option<i64>>(account)).unwrap_or(0));
+    assert_eq!(balances.sum::<i64>(), 0, "round {round}");
+    let (waiting, done): (Vec<String>, BTreeSet<String>) = retried(|| {
+        redis::pipe()
+            .atomic()
+            .lrange("jobs", 0, -1)
+            .smembers("done")
+            .query(client)
+    });
+    assert!(
+        waiting.iter().all(|job| !done.contains(job)),
+        "round {round}: a job stands twice"
+    );
+    let found = BTreeSet::from_iter(waiting.into_iter().chain(done));
+    assert_eq!(promised.difference(&found).next(), None, "round {round}");
 }
 
 fn transfer(client: &mut Connection, number: usize) -> RedisResult<()> {

@@ -89,9 +89,9 @@ fn without_any_setting_a_node_keeps_its_keys_or_says_why_it_cannot() {
             Ok((1, 0))
         );
         if count % 2 == 1 {
-            node.stop()
+            node.stop();
         } else {
-            drop(node)
+            drop(node);
         }
     }
     assert_eq!(names(dir), [format!("quorate-data-{port}")]);

@@ -182,9 +182,9 @@ fn a_single_node_keeps_its_keys_if_its_clock_is_behind_at_a_start() {
             assert_eq!(ring.send(0, "INCR count").await, round.to_string());
             sleep(SECOND).await;
             if is_clean {
-                ring.cluster_mut().kill(0)
+                ring.cluster_mut().kill(0);
             } else {
-                crash(&ring, [0])
+                crash(&ring, [0]);
             }
             ring.cluster().nodes[0].clock.set_offset(round * -60_000);
             start(&ring, [0]).await;
@@ -242,5 +242,33 @@ fn an_idle_node_writes_nothing_and_deleted_values_leave_its_disk() {
         );
         sleep(300 * SECOND).await;
         assert_eq!(files(&ring, 0), before);
+    });
+}
+
+#[test]
+fn a_member_that_is_down_is_removed_before_tombstones_fill_the_memory() {
+    with_ring(0, 4, LOGGED, async |ring| {
+        ring.cluster_mut().limit_memory(1 << 20);
+        crash(&ring, [3]);
+        sleep(70 * SECOND).await;
+        let name = "k".repeat(500);
+        for key in 0..5_000 {
+            ring.must(0, &format!("SET {key}{name} v;DEL {key}{name}"))
+                .await;
+            sleep(SECOND / 4).await;
+            if ring
+                .cluster()
+                .status(0)
+                .unwrap()
+                .coordinator
+                .view()
+                .member(ring.cluster().tag(3))
+                .is_none()
+            {
+                assert!(key > 500, "it was removed after {key} keys");
+                return;
+            }
+        }
+        panic!("it is still a member");
     });
 }

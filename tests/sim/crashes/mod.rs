@@ -116,7 +116,9 @@ impl Round {
                 now() + 3_600 * SECOND
             };
             Box::pin(self.come_back(ring, work, kept_until)).await?;
-            Ok::<_, String>((kept_until, self.is_all || crashed <= 1))
+            // Nothing is cut while a member poses as the previous release, which has no log.
+            let is_cut = self.is_all && !ring.cluster().has_previous_release;
+            Ok::<_, String>((kept_until, is_cut || crashed <= 1))
         };
         let (kept_until, is_whole) = Box::pin(join(work.run(), faults)).await.1?;
         ring.settle().await?;
@@ -147,9 +149,9 @@ impl Round {
         let mut cluster = ring.cluster_mut();
         for &(member, is_clean) in &self.down {
             if is_clean {
-                cluster.kill(member)
+                cluster.kill(member);
             } else {
-                cluster.crash(member)
+                cluster.crash(member);
             }
         }
         for proxy in ring.proxies.into_iter().filter(|_| self.has_proxies) {

@@ -179,7 +179,7 @@ impl<'a> Work<'a> {
             .find(|value| {
                 value
                     .as_ref()
-                    .map_or(!reply.starts_with('v'), |value| reply.starts_with(value))
+                    .map_or_else(|| !reply.starts_with('v'), |value| reply.starts_with(value))
             })
             .ok_or_else(|| format!("r{register} is `{reply}` after {:?}", &writes[last_kept..]))
     }

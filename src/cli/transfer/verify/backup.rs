@@ -27,15 +27,20 @@ pub(super) fn compare(args: &VerifyArgs, report: &mut Report<'_>) -> anyhow::Res
     );
     let scope = args.from.scope(None)?;
     let mut in_file = HashSet::new();
-    let file = checked_file(Path::new(&args.source), ANY_SIZE, &mut |scanned| {
-        in_file.extend(
-            scanned
-                .key()
-                .filter(|key| scope.has(key))
-                .map(|key| key.hash()),
-        );
-        Ok(())
-    })?;
+    let file = checked_file(
+        Path::new(&args.source),
+        ANY_SIZE,
+        "cannot read",
+        &mut |scanned| {
+            in_file.extend(
+                scanned
+                    .key()
+                    .filter(|key| scope.has(key))
+                    .map(|key| key.hash()),
+            );
+            Ok(())
+        },
+    )?;
     let mut node = connect_to_node(&args.node)?;
     report.begin(in_file.len() as u64);
     let mut batches = BTreeMap::<u32, BTreeMap<Key, Contents>>::new();

@@ -180,7 +180,8 @@ impl RingChanges {
 
     /// Whether further rounds would do nothing while the epoch and the nodes stay the same.
     fn may_rest(&self, record: &RingRecord, nodes: &[Candidate], seen: &Seen) -> bool {
-        let may_remove = self.remove_after.is_some() && !self.view.borrow().is_whole();
+        let may_remove = (self.remove_after.is_some() || self.service.replica.is_scarce())
+            && !self.view.borrow().is_whole();
         !self.leads(Some(record), nodes, &Lagging::new())
             || (!may_remove && seen.is_carried_out(record, nodes))
     }
@@ -506,7 +507,13 @@ impl RingChanges {
 
     /// Removes members that could not be reached for too long. They leave with the next change.
     fn remove_lost(&self, record: &RingRecord, view: &View, nodes: &[Candidate], seen: &Seen) {
-        let Some(remove_after) = self.remove_after else {
+        // Tombstones stay while a member is down, and would cause OOM.
+        let is_crowded = self.service.replica.is_crowded_by_tombstones();
+        let limits = self
+            .remove_after
+            .into_iter()
+            .chain(is_crowded.then_some(CROWDED_REMOVE_AFTER));
+        let Some(remove_after) = limits.min() else {
             return;
         };
         // Nodes that have vanished before they joined would be dialled for ever.
@@ -529,7 +536,12 @@ impl RingChanges {
             match desk.submit(&RingRequest::Remove(id.to_string())) {
                 Ok(()) => {
                     self.directory.set_wanted(id, Wanted::Lost);
-                    warn!(node = %id, "a lost node will be removed from the ring (auto_remove_after)");
+                    let cause = if is_crowded {
+                        "tombstones fill the memory"
+                    } else {
+                        "auto_remove_after"
+                    };
+                    warn!(node = %id, "a lost node will be removed from the ring ({cause})");
                 }
                 // It is tried again in each round.
                 Err(why) => debug!(node = %id, %why, "a lost node stays in the ring"),
@@ -611,6 +623,8 @@ impl fmt::Debug for RingChanges {
     }
 }
 
+/// While tombstones fill the memory, a member is removed after this time. A restart takes less.
+const CROWDED_REMOVE_AFTER: Duration = Duration::from_mins(1);
 /// Nodes publish a new epoch within a second.
 const LAG_MAX: Duration = Duration::from_secs(5);
 const MISSED_AFTER: Duration = Duration::from_secs(1);

@@ -39,7 +39,7 @@ pub(crate) struct Unfinished {
     pub(crate) bookkeeping_bytes: usize,
     /// Whether the free memory holds it with all its copies, if it runs alone.
     pub(crate) fits_alone: bool,
-    /// Whether it would take a node that cannot evict past its limit.
+    /// Whether the command would take a node that cannot evict past its limit.
     pub(crate) is_beyond_memory: bool,
 }
 
@@ -222,6 +222,9 @@ const ROOM_WAITS_MAX: usize = 6;
 pub(crate) const EXPLAIN_MAX: Duration = Duration::from_millis(10);
 /// How long a client that is closed for its input may go on sending. It reads the reason only afterwards.
 pub(crate) const DISCARD_MAX: Duration = Duration::from_secs(1);
+
+/// The commands of a `MULTI` are in its queue, in the values that they write, in the decision and in the unlocks.
+pub(crate) const QUEUED_COPIES: usize = 4;
 
 #[cfg(test)]
 mod tests {

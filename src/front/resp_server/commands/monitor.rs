@@ -36,6 +36,9 @@ impl CallObserver for ScriptCalls {
             }
             ServerCommand::SlowLog(query) => shared.slow.answer(query),
             ServerCommand::MemoryStats => shared.memory_stats(),
+            ServerCommand::WaitAof { is_local, .. } => {
+                super::persistence::without_waiting(shared, is_local)
+            }
             ServerCommand::LastSave => Reply::integer(super::persistence::last_save(shared)),
             ServerCommand::Wait { .. } => super::server::acknowledgements(shared),
             _ => return None,

@@ -15,6 +15,15 @@ pub(crate) fn is_logging(shared: &Shared) -> bool {
     shared.facts.restart().wants_log()
 }
 
+/// The reply to a `WAITAOF` that does not wait.
+pub(crate) fn without_waiting(shared: &Shared, is_local: bool) -> Reply {
+    if is_local && !is_logging(shared) {
+        Reply::error("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
+    } else {
+        Reply::saved_copies(0)
+    }
+}
+
 /// Has the log compacted.
 pub(super) fn compact(shared: &Shared, started: &str) -> Reply {
     match status(shared) {
@@ -53,7 +62,8 @@ pub(super) fn section(shared: &Shared, text: &mut String) {
     let status = log.unwrap_or_default();
     let is_compacting = u8::from(status.is_compacting || status.wants_image);
     let word = |is_failing| if is_failing { "err" } else { "ok" };
-    let (compacted, written) = (word(status.has_failed_image), word(status.error.is_some()));
+    let compacted = word(status.has_failed_image);
+    let written = word(status.error.is_some());
     let base = status.image_bytes.unwrap_or_default();
     let fields: [(&str, &dyn std::fmt::Display); _] = [
         ("loading", &u8::from(shared.facts.local().is_starting)),

@@ -65,7 +65,11 @@ pub(crate) async fn run(
             &mut out.encoder(),
         ),
         C::Wait { .. } => return out.send(&acknowledgements(shared)).await,
-        C::WaitAof { .. } => return out.send(&Reply::saved_copies(0)).await,
+        C::WaitAof { is_local, .. } => {
+            return out
+                .send(&persistence::without_waiting(shared, is_local))
+                .await;
+        }
         C::Compact(started) => return out.send(&persistence::compact(shared, started)).await,
         C::LastSave => {
             return out

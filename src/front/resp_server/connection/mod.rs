@@ -4,7 +4,7 @@ pub(crate) mod closing;
 pub(crate) mod ending;
 pub(crate) mod moved;
 pub(crate) mod reading;
-pub(super) mod unfinished;
+mod unfinished;
 
 use std::future::poll_fn;
 use std::net::IpAddr;

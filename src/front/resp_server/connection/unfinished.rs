@@ -1,6 +1,6 @@
 //! What a command takes in memory while it arrives, and when it runs.
 
-use super::super::buffers::inputs::Unfinished;
+use super::super::buffers::inputs::{QUEUED_COPIES, Unfinished};
 use quorate_command::CommandKind;
 use quorate_core::model::MemoryLimit;
 use quorate_core::resp::Parser;
@@ -57,8 +57,6 @@ pub(super) fn payload_bytes_max(node: &NodeContext) -> usize {
     (PAYLOAD_RATIO_MAX * sizes.grown + LARGE_BYTES).min(sizes.taken + RESPONSE_VALUES_BYTES_MAX)
 }
 
-/// The commands of a `MULTI` are in its queue, in the values that they write, in the decision and in the unlocks.
-pub(in crate::resp_server) const QUEUED_COPIES: usize = 4;
 /// An argument of a command that is sent to its home in one piece has only its position.
 const POSITION_BYTES: usize = 8;
 /// Any other may also become a step of the plan, or a reply.

@@ -17,8 +17,8 @@ use quorate_core::model::{Database, Level};
 use quorate_node::blocking::{BlockedWait, PopProgress, ReplicaWait, Writes};
 use quorate_node::coordinator::RequestError;
 
-use crate::resp_server::commands::persistence::is_logging;
-use quorate_cluster::log::SavedCopies;
+use crate::resp_server::commands::persistence::{is_logging, without_waiting};
+use quorate_cluster::image::SavedCopies;
 use quorate_node::blocking::Awaited;
 
 /// A command that may wait.
@@ -26,8 +26,8 @@ use quorate_node::blocking::Awaited;
 pub(super) enum Blocking<'a> {
     Pop(&'a BlockingPop),
     Read(&'a StreamsRead),
-    /// `WAITAOF`, with its number of copies and its timeout.
-    Fsync(usize, Option<Duration>),
+    /// `WAITAOF`, with its number of copies, whether one is to be local, and its timeout.
+    Fsync(usize, bool, Option<Duration>),
     /// `WAIT`, with its number and its timeout.
     Replicas(usize, Option<Duration>),
 }
@@ -39,8 +39,17 @@ impl<'a> Blocking<'a> {
         if let Command::Data(_, DataCommand::MultiKey(multi_key)) = command {
             let pop = multi_key.blocking().map(Self::Pop);
             pop.or_else(|| multi_key.waiting_read().map(Self::Read))
-        } else if let Command::Server(_, ServerCommand::WaitAof { copies, timeout }) = *command {
-            Some(Self::Fsync(copies, timeout))
+        } else if let Command::Server(
+            _,
+            ServerCommand::WaitAof {
+                is_local,
+                copies,
+                timeout,
+            },
+        ) = *command
+        {
+            // Redisson asks for nothing first, and would let each lock wait for the disk if it learned of a log.
+            (copies > 0).then_some(Self::Fsync(copies, is_local, timeout))
         } else if let Command::Server(_, ServerCommand::Wait { replicas, timeout }) = *command {
             Some(Self::Replicas(replicas, timeout))
         } else {
@@ -82,7 +91,11 @@ impl Executor<'_> {
                 read.timeout(),
                 pops.begin_read(database, read, &mut last_ids),
             ),
-            Blocking::Fsync(wanted, timeout) => {
+            Blocking::Fsync(_, true, _) if !is_logging(shared) => (
+                None,
+                ready(Ok(PopProgress::Done(without_waiting(shared, true)))).boxed(),
+            ),
+            Blocking::Fsync(wanted, _, timeout) => {
                 (timeout, ready(Ok(self.await_disks(wanted, &saved))).boxed())
             }
             Blocking::Replicas(wanted, timeout) => {
@@ -137,11 +150,6 @@ impl Executor<'_> {
         Self: 'a,
     {
         let shared = self.shared;
-        if wanted == 1 && !is_logging(shared) {
-            return PopProgress::Done(Reply::error(
-                "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
-            ));
-        }
         let keys = self
             .written
             .keys()

@@ -112,7 +112,15 @@ fn entries_that_were_released_stay_pending() {
 #[test]
 #[ignore = "slow: real processes"]
 fn an_export_evicts_nothing_and_reports_what_others_evict() {
-    let cluster = Cluster::start(1, &["max_memory=96MiB", FEW_PARTITIONS, LONG_TIMEOUT]);
+    let cluster = Cluster::start(
+        1,
+        &[
+            "max_memory=96MiB",
+            "cache=all",
+            FEW_PARTITIONS,
+            LONG_TIMEOUT,
+        ],
+    );
     let node = &mut cluster.connect(0);
     add_entries(node, "s", 40_000, 6);
     run::<()>(node, "XGROUP CREATE s g 0");
@@ -150,8 +158,9 @@ fn an_export_evicts_nothing_and_reports_what_others_evict() {
     let output = export.stdout.as_mut().unwrap();
     output.read_exact(&mut [0]).unwrap();
     fill(node);
-    let errors = export.wait_with_output().unwrap().stderr;
-    let text = String::from_utf8_lossy(&errors);
+    let output = export.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    let text = String::from_utf8_lossy(&output.stderr);
     assert!(text.contains("have evicted keys"), "{text}");
 }
 

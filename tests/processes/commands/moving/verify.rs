@@ -87,7 +87,7 @@ fn a_key_that_differs_is_read_again_and_what_cannot_be_held_stays_a_difference()
     ] {
         assert!(!is_equal && text.contains(part), "{part}: {text}");
     }
-    fails(&cluster, "verify dump.rdb", "must be a URL");
+    fails(&cluster, "verify dump.rdb", "cannot read dump.rdb");
 }
 
 const STREAM: &str = "XADD @ 1 a 1;XADD @ 2 a 2;XADD @ 3 a 3;XGROUP CREATE @ g 0;XGROUP CREATECONSUMER @ g d;\

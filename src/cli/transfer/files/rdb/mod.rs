@@ -35,10 +35,20 @@ pub(in crate::cli::transfer) fn read_payload(
     payload: &[u8],
     copy: KeyCopy,
 ) -> anyhow::Result<Option<Scanned>> {
-    let mut input = b"REDIS0012".chain(payload);
+    // The footer has the version and a checksum.
+    let is_valkey = payload
+        .last_chunk::<10>()
+        .is_some_and(|footer| footer[0] >= VALKEY_VERSION);
+    let mut input = (if is_valkey {
+        b"VALKEY080"
+    } else {
+        b"REDIS0012"
+    })
+    .chain(payload);
     let mut file = RdbFile::open(&mut input)?;
     let code = file.input.byte()?;
-    let value_type = ValueType::of(code, Dialect::Redis).ok_or_else(|| unknown(code, &file))?;
+    let value_type =
+        ValueType::of(code, file.input.dialect()).ok_or_else(|| unknown(code, &file))?;
     copies::read(
         value_type,
         copy,
@@ -147,6 +157,7 @@ fn unknown(code: u8, file: &RdbFile<'_>) -> anyhow::Error {
     }
 }
 
+const VALKEY_VERSION: u8 = 80;
 const MARK_BYTES: usize = 40;
 const AUX_BYTES_MAX: usize = 64;
 const FUNCTIONS: &str = "a library of functions: they are not supported";

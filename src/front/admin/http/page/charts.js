@@ -11,6 +11,7 @@ import { bytes, duration, microseconds, percent, rate } from "./units.js";
  * @property {(keyof Figures)[]} lines The first is the headline.
  * @property {(value: number) => string} unit
  * @property {string} note
+ * @property {number} [limit] The top of the scale, if there is a natural one.
  */
 
 const SPANS_MS = [30_000, 60_000, 120_000, 300_000];
@@ -46,7 +47,7 @@ export function showCharts({ now_ms, started_at_ms, counters, latency, ring }) {
     { title: "Local share", lines: ["local", "acrossZones"], unit: percent, note: reach },
     { title: "Median latency", lines: ["p50", "p99"], unit: microseconds, note: `p99 ${microseconds(recent.p99)}` },
     { title: "Queueing time", lines: ["queued"], unit: microseconds, note: `admitted ${bytes(recent.admitted)}/s` },
-    { title: "Memory", lines: ["memory"], unit: bytes, note: limit },
+    { title: "Memory", lines: ["memory"], unit: bytes, note: limit, limit: own?.max_memory ?? undefined },
   ];
   show("period", `figures of the last ${duration(HEADLINE_MS / 1000)}, charts of the last ${duration(span / 1000)}`);
   show("charts", ...charts.map((chart) => card(chart, recent, points)));
@@ -92,10 +93,10 @@ function percentile(fraction, bounds, counts) {
 }
 
 /** @param {Chart} chart @param {Figures} recent @param {{x: number, figures: Figures | null}[]} points */
-function card({ title, lines, unit, note }, recent, points) {
+function card({ title, lines, unit, note, limit = 0 }, recent, points) {
   const series = lines.map((line) => points.map(({ figures }) => figures?.[line] ?? NaN));
   const greatest = Math.max(1, ...series.flat().filter(Number.isFinite));
-  const top = unit === percent ? 1 : roundUp(greatest, unit === bytes ? 2 : 10);
+  const top = unit === percent ? 1 : limit >= greatest ? limit : roundUp(greatest, unit === bytes ? 2 : 10);
   const plot = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" });
   lines.forEach((line, place) => {
     if (place > 0 && !series[place].some((value) => value > 0)) return;

@@ -44,7 +44,9 @@ function showStatus(status) {
   byId("main").classList.remove("stale");
   show("identity", "cluster ", html("b", "", ring.cluster), ", as seen by ", html("b", "", ring.self));
   showVerdict(status.verdict);
-  showFindings(status.findings);
+  // The findings are some seconds older than the verdict.
+  const isOutdated = status.verdict.severity === "problem" && status.findings?.every(({ severity }) => severity === "ok");
+  showFindings(isOutdated ? null : status.findings);
   showChange(ring.change);
   showCharts(status);
   showRing(status);
@@ -69,7 +71,10 @@ function showVerdict({ severity, title, detail }) {
 
 /** @param {Finding[] | null} findings */
 function showFindings(findings) {
-  const open = findings?.filter(({ severity }) => severity !== "ok").map(findingItem) ?? [];
+  // One of each check comes first, so that many alike do not hide another.
+  const byCheck = Map.groupBy(findings?.filter(({ severity }) => severity !== "ok") ?? [], ({ check }) => check);
+  const groups = [...byCheck.values()];
+  const open = [...groups.map(([first]) => first), ...groups.flatMap((alike) => alike.slice(1))].map(findingItem);
   const passed = findings?.filter(({ severity }) => severity === "ok").map(findingItem) ?? [];
   const more = open.splice(FINDINGS_MAX);
   show("findings", ...open);

@@ -49,9 +49,9 @@ impl RingVerdict {
             None if is_full => (Severity::Problem, "Full: writes are refused"),
             None if is_degraded => (Severity::Warning, "Degraded, but serving all keys"),
             None if !filling.is_empty()
-                || findings
-                    .iter()
-                    .any(|finding| finding.severity == Severity::Problem) =>
+                || findings.iter().any(|finding| {
+                    finding.severity == Severity::Problem || finding.check == "loss"
+                }) =>
             {
                 (Severity::Warning, "Serving all keys, but needs attention")
             }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
+use super::Restart;
 use crate::epoch::permits::ask_for_census;
-use crate::image::Restart;
 use quorate_core::model::{HlcTime, NodeTag};
 use quorate_core::ring::View;
 use quorate_core::wire::Operation;
