@@ -5,6 +5,7 @@ they are there. `hits` needs valgrind.
 """
 
 import argparse
+import contextlib
 import importlib.util
 import os
 import random
@@ -20,7 +21,7 @@ from pathlib import Path
 
 import redis
 from launcher import launched
-from nodes import MIB, Load, cluster, resident_mib
+from nodes import MIB, Cluster, Load, cluster, resident_mib
 from results import record
 
 NEW_KEYS = "--ratio 0:1 --keys 1000000000 --warmup 0s"
@@ -28,11 +29,16 @@ NEW_KEYS = "--ratio 0:1 --keys 1000000000 --warmup 0s"
 PEERS_MIB = 8
 
 
+def cache(args: argparse.Namespace, count: int, mib: int, port: int = 0) -> contextlib.AbstractContextManager[Cluster]:
+    """A cluster in which all keys may be evicted."""
+    return cluster(args, count, mib, port, settings=["eviction=s3-fifo"])
+
+
 def bound(args):
     keys = int(args.times * 256 * MIB) // (16 + args.value_size)
     writes = f"--ratio 0:1 --keys {keys} --warmup 0s --value-size {args.value_size}"
     writes += f" --pipeline {16 if args.value_size < 1024 else 4}"
-    with cluster(args, 3, 256) as nodes:
+    with cache(args, 3, 256) as nodes:
         result = nodes.load(f"{writes} --duration {args.seconds}s").result()
         written = result["set"]["count"] * (16 + args.value_size)
         share = sum(nodes.metric("eviction_sent_bytes_total")) / written
@@ -108,7 +114,7 @@ def load_without_a_home(args, nodes, versions):
 
 
 def cut(args):
-    with cluster(args, args.nodes, 256) as nodes:
+    with cache(args, args.nodes, 256) as nodes:
         # The home that is stopped holds only these keys, so only they could come back from it.
         versions = Versions(nodes.clients[0], 200_000)
         nodes.clients[0].set("long", "v" * 100_000)
@@ -144,7 +150,7 @@ def replay(load, sample):
 
 
 def replay_on_nodes(args, options, count, mib):
-    with cluster(args, count, mib) as nodes:
+    with cache(args, count, mib) as nodes:
 
         def sample():
             is_full = nodes.metric("evictions_total")[0] > 0
@@ -212,7 +218,7 @@ def hit_ratio(args):
 
 
 def speed(args):
-    with cluster(args, 3, 4096) as roomy, cluster(args, 3, 128, port=10) as full:
+    with cache(args, 3, 4096) as roomy, cache(args, 3, 128, port=10) as full:
         while not any(full.metric("evictions_total")):
             for nodes in (roomy, full):
                 nodes.load(f"{NEW_KEYS} --pipeline 16 --seed {random.getrandbits(32)} --duration 4s").result()
@@ -251,7 +257,7 @@ def stall(args):
         ("short values evict long ones", f"{long} --requests 260", f"{short} --rate 25000"),
     ]:
         for mib in (4096, 256):
-            with cluster(args, 1, mib) as node:
+            with cache(args, 1, mib) as node:
                 node.load(fill).result()
                 writer = node.load(f"{writes} --seed 2 --duration 2s")
                 print(f"{name if mib == 256 else 'with room'}: reads {node.load(reads)}; writes {writer}")
@@ -259,7 +265,7 @@ def stall(args):
 
 def records(args):
     for count in (1_000_000, 10_000_000):
-        with cluster(args, 1, 4096) as node:
+        with cache(args, 1, 4096) as node:
             before = resident_mib(node.nodes[0]["pid"])
             node.load(f"{NEW_KEYS} --pipeline 64 --connections 4 --requests {count}").result()
             time.sleep(10)

@@ -131,19 +131,21 @@ def applications(page, network, _args):
     machine.dev("--proxies 1 --resp-port 7374")
 
     def check(command, settings):
-        """All that the application leaves behind is protected, but for its one cached value."""
+        """All that the application leaves behind is kept and protected, but for its one cached value."""
         scenarios.check_settings(machine, settings)
         machine.run(command)
         rules = tomllib.loads(settings.text)
-        prefixes = tuple(rule.removesuffix("=never") for rule in rules["keyspace_evict"])
-        assert rules["keyspace_sloppy"] == [f"{prefix}=false" for prefix in prefixes]
-        keys = machine.run("redis-cli -p 7379", "keys *\nselect 1\nkeys *\nflushall\n").split()
-        kept = [key for key in keys if key != "OK" and "evictable" not in key]
-        assert kept and all(key.startswith(prefixes) for key in kept), keys
-        assert not any(key.startswith(prefixes) for key in keys if "evictable" in key), keys
+        prefixes = tuple(rule.removesuffix("=false") for rule in rules["keyspace_sloppy"])
+        kept, cached = (machine.run(f"redis-cli -p 7379 -n {database} keys '*'").split() for database in (0, 1))
+        machine.run("redis-cli -p 7379 flushall")
+        assert kept and all(key.startswith(prefixes) and "evictable" not in key for key in kept), kept
+        assert all("evictable" in key and not key.startswith(prefixes) for key in cached), cached
+        assert rules.get("cache") == ([1] if cached else None)
 
-    [recipe] = page.under("WordPress")
+    recipe, settings = page.under("WordPress")
+    scenarios.check_settings(machine, settings)
     constants = {name.lower(): value for name, value in re.findall(r"define\('WP_REDIS_(\w+)', (.*)\);", recipe.text)}
+    assert tomllib.loads(settings.text)["cache"] == [int(constants["database"])]
     machine.python(WORDPRESS.format(trace=ROOT / "benches/pages/wordpress.pages.jsonl.gz", **constants)).finish()
     recipe, settings = page.under("Django")
     check(f"{sys.executable} {machine.write('shop.py', recipe.text + DJANGO)}", settings)

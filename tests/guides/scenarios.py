@@ -103,6 +103,7 @@ assert cache.get("kept") == b"1"
 def cluster(page, network, _args):
     """A single machine becomes a cluster with zones, which then gets proxies of both kinds."""
     admin = network.machine()
+    check_settings(admin, *page.under("What is kept"))
     [init], [zones], [mistakes] = map(page.under, ["Start a cluster", "Spread it over zones", "Change settings"])
     admin.write("bad.toml", '# Two mistakes.\nresp_lisen = "127.0.0.1:7379"\nn = 3\nr = 4\n')
     admin.follow(mistakes, code=78)
@@ -251,8 +252,7 @@ def troubleshooting(page, network, _args):
 def upgrades(page, network, _args):
     machine = network.machine()
     machine.run("quorate init --dir . --set n=1 solo=127.0.0.1")
-    [persist], [_socket_unit, take_over] = page.under("Keep data across restarts"), page.under("Keep clients connected")
-    machine.configure("solo", persist.text)
+    _socket_unit, take_over = page.under("Keep clients connected")
     node = start({"solo": machine})["solo"]
     machine.run("redis-cli -p 7379 set greeting hello")
     node.interrupt()

@@ -77,7 +77,9 @@ fn a_full_cache_keeps_fresh_locks_counters_and_sessions() {
 
 /// `pair`: two commands, each without its key.
 fn churn(eviction: &str, pair: [&[&str]; 2]) {
-    let cluster = Cluster::start_for_load(3, &["max_memory=64MiB", eviction]);
+    // Kept keys also need the buffers of the write log, and the margin of a node that cannot evict.
+    let memory = ["max_memory=64MiB", "max_memory=72MiB"][usize::from(eviction == "eviction=none")];
+    let cluster = Cluster::start_for_load(3, &[memory, eviction]);
     // The long keys come at no more than 3 MB per second.
     let (pairs, width, batch, pause) = match full_pairs() {
         Some(pairs) => (pairs, 16, 500, Duration::ZERO),

@@ -572,7 +572,7 @@ fn a_node_that_may_evict_nothing_says_so_until_its_policy_is_changed() {
     let config = config.replace("\neviction =", "\n# eviction =");
     std::fs::write(
         &node.config,
-        config + "keyspace_evict = [\"lock:=never\"]\n",
+        config + "cache = \"all\"\nkeyspace_evict = [\"lock:=never\"]\n",
     )
     .unwrap();
     signal(node.pid, "-HUP");

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::SocketAddr as UnixAddr;
 
 use anyhow::{Context, anyhow, ensure};
@@ -54,7 +55,15 @@ impl Standalone {
         let keeps_data = keeps_data_dir(sources, &wanted);
         if keeps_data {
             let advice = "choose another one with --set data_dir=DIR, or save nothing with --set persist=off";
-            check_data_dir(&wanted.data_dir).map_err(|error| anyhow!("{error:#}; {advice}"))?;
+            let created = fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&wanted.data_dir);
+            let created = created
+                .with_context(|| format!("cannot create {} (data_dir)", wanted.data_dir.display()));
+            check_data_dir(&wanted.data_dir)
+                .and(created)
+                .map_err(|error| anyhow!("{error:#}; {advice}"))?;
         }
         let name = if keeps_data {
             SINGLE_NAME.to_owned()

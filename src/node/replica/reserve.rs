@@ -32,17 +32,13 @@ impl Replica {
         !self.headroom().admits(WriteRole::Producer, margin as usize)
     }
 
-    /// Whether most of the memory is used, and eviction cannot free any.
-    #[must_use]
-    pub fn is_scarce(&self) -> bool {
-        !self.memory.has_victims() && self.memory.is_scarce(self.store.bytes())
-    }
-
-    /// Whether, besides that, tombstones take an eighth of the limit.
+    /// Whether most of the memory is used, eviction cannot free any, and tombstones take an eighth of it.
     #[must_use]
     pub fn is_crowded_by_tombstones(&self) -> bool {
-        self.is_scarce()
-            && self.store.tombstone_bytes() >= self.memory.bytes().unwrap_or(u64::MAX) / 8
+        let memory = &self.memory;
+        !memory.has_victims()
+            && memory.is_scarce(self.store.bytes())
+            && self.store.tombstone_bytes() >= memory.bytes().unwrap_or(u64::MAX) / 8
     }
 
     /// Whether there is memory to copy records from other nodes.

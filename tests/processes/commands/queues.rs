@@ -69,8 +69,11 @@ fn each_element_moves_once_while_a_home_is_killed() {
                 .into_iter()
                 .map(|node| scope.spawn(move || work(node))),
         );
-        eventually("the doctor warns", PATIENCE, || {
-            cluster.doctor(PROXY).0.contains("`todo`")
+        eventually("the workers wait", PATIENCE, || {
+            let info = redis::cmd("INFO")
+                .arg("clients")
+                .query::<String>(&mut cluster.connect(PROXY));
+            info.unwrap().contains("blocked_clients:16")
         });
         let mut producer = cluster.connect(PROXY);
         for some in Vec::from_iter(0..ELEMENTS + workers.len()).chunks(100) {
@@ -229,7 +232,6 @@ fn a_take_over_keeps_waiters_in_order_and_scripts_and_prefixes() {
         until_waiting(&cluster, count);
         waiter
     });
-    assert!(!cluster.doctor(0).0.contains("can be evicted"));
     cluster.take_over(0);
     eventually("it has taken over", PATIENCE, || {
         cluster.log(0).contains("found an image")

@@ -18,7 +18,7 @@ use support::{
 #[test]
 #[ignore = "slow: real processes"]
 fn a_failed_export_keeps_the_previous_file() {
-    let mut cluster = Cluster::start(3, &[FEW_PARTITIONS]);
+    let mut cluster = Cluster::start(3, &[FEW_PARTITIONS, "persist=off"]);
     let (dir, file) = temporary("all.resp");
     cluster
         .connect(0)
@@ -54,7 +54,7 @@ fn a_failed_export_keeps_the_previous_file() {
     fails(
         &cluster,
         &format!("export {file}"),
-        "keys may have been missed",
+        "too few homes are up and have their data",
     );
     assert_eq!(fs::read_to_string(&file).unwrap(), "previous");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);

@@ -80,7 +80,7 @@ fn systemd_gets_ready_when_updates_succeed_and_the_present_time_for_a_stop() {
     signal(node.pid, "-HUP");
     read_until("READY=1");
     signal(node.pid, "-TERM");
-    assert!(read_until("STOPPING=1").contains("EXTEND_TIMEOUT_USEC=7250000000"));
+    assert!(read_until("STOPPING=1").contains("EXTEND_TIMEOUT_USEC=7300000000"));
 }
 
 #[test]

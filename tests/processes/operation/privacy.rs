@@ -53,7 +53,7 @@ fn no_command_route_or_log_line_shows_the_key_of_another_user() {
     ] {
         assert!(!page(path).contains("secret"), "{path}");
     }
-    assert!(cluster.doctor(0).0.contains("blog:secret:queue"));
+    assert!(!cluster.doctor(0).0.contains("secret"));
     assert!((0..3).all(|node| !cluster.log(node).contains("blog:secret")));
 }
 

@@ -176,7 +176,7 @@ fn a_single_machine_serves_at_once_and_restarts() {
     for (port, is_new) in [(port, true), (port + 1, false)] {
         let node = Started::new(&mut command(
             dir,
-            &format!("run a/quorate.toml --port {port}"),
+            &format!("run a/quorate.toml --port {port} --set persist=off"),
         ));
         // After a restart, it waits until its earlier promises have run out.
         eventually("it votes", PATIENCE, || {

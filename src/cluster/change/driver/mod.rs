@@ -180,8 +180,9 @@ impl RingChanges {
 
     /// Whether further rounds would do nothing while the epoch and the nodes stay the same.
     fn may_rest(&self, record: &RingRecord, nodes: &[Candidate], seen: &Seen) -> bool {
-        let may_remove = (self.remove_after.is_some() || self.service.replica.is_scarce())
-            && !self.view.borrow().is_whole();
+        let is_limited = self.service.replica.memory().bytes().is_some();
+        let may_remove =
+            (self.remove_after.is_some() || is_limited) && !self.view.borrow().is_whole();
         !self.leads(Some(record), nodes, &Lagging::new())
             || (!may_remove && seen.is_carried_out(record, nodes))
     }
