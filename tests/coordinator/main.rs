@@ -119,6 +119,8 @@ fn settings(id: &NodeId, quorum: Quorum) -> Settings {
         "request_timeout=1s".to_owned(),
         "hint_max_bytes=100000".to_owned(),
         "hint_window=1h".to_owned(),
+        "cache=all".to_owned(),
+        "persist=off".to_owned(),
         "hint_replay_bytes_per_s=1MiB".to_owned(),
     ];
     let sources = Sources {

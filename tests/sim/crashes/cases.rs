@@ -247,28 +247,33 @@ fn an_idle_node_writes_nothing_and_deleted_values_leave_its_disk() {
 
 #[test]
 fn a_member_that_is_down_is_removed_before_tombstones_fill_the_memory() {
-    with_ring(0, 4, LOGGED, async |ring| {
-        ring.cluster_mut().limit_memory(1 << 20);
-        crash(&ring, [3]);
-        sleep(70 * SECOND).await;
-        let name = "k".repeat(500);
-        for key in 0..5_000 {
-            ring.must(0, &format!("SET {key}{name} v;DEL {key}{name}"))
-                .await;
-            sleep(SECOND / 4).await;
-            if ring
-                .cluster()
-                .status(0)
-                .unwrap()
-                .coordinator
-                .view()
-                .member(ring.cluster().tag(3))
-                .is_none()
-            {
-                assert!(key > 500, "it was removed after {key} keys");
-                return;
+    with_ring(
+        0,
+        4,
+        &["persist=log", "cache=none", "keyspace_evict="],
+        async |ring| {
+            ring.cluster_mut().limit_memory(1 << 20);
+            crash(&ring, [3]);
+            sleep(70 * SECOND).await;
+            let name = "k".repeat(500);
+            for key in 0..5_000 {
+                ring.must(0, &format!("SET {key}{name} v;DEL {key}{name}"))
+                    .await;
+                sleep(SECOND / 4).await;
+                if ring
+                    .cluster()
+                    .status(0)
+                    .unwrap()
+                    .coordinator
+                    .view()
+                    .member(ring.cluster().tag(3))
+                    .is_none()
+                {
+                    assert!(key > 500, "it was removed after {key} keys");
+                    return;
+                }
             }
-        }
-        panic!("it is still a member");
-    });
+            panic!("it is still a member");
+        },
+    );
 }
