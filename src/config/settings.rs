@@ -331,12 +331,14 @@ settings! {
         /// to write an image (`persist`); the write log is finished in any case.
         pub shutdown_timeout: Duration = "10s", like "30s", within "0s" to "1h";
 
-        /// What is saved in `data_dir`, unencrypted. "log": each change of a kept key within a second, and cache
-        /// keys at a clean stop. "shutdown": all keys, but only at a clean stop. "off": nothing.
+        /// What is saved in `data_dir`, unencrypted. "log": each change of a kept key within a second,
+        /// and cache keys at a clean stop. "shutdown": all keys, but only at a clean stop. "off":
+        /// nothing.
         pub persist: Persist = "log", like "off";
 
-        /// After a longer stop than this, cache keys on disk are used only where a running node has the same:
-        /// applications could not delete them meanwhile. With persist = "shutdown", that holds for all keys.
+        /// After a longer stop than this, cache keys on disk are not used: applications could not
+        /// delete them meanwhile. With persist = "shutdown", that holds for all keys, unless a running
+        /// node has the same.
         pub restore_max_age: Duration = "10m", like "1h", within "1s" to "365d";
     }
 
@@ -351,17 +353,19 @@ settings! {
         /// At least 64MiB; 0: no limit.
         pub max_memory: MemorySize = "80%", like "4GiB";
 
-        /// The databases that hold only a cache. Their keys are evicted when the memory is used up. All other
-        /// keys are kept: they are never evicted, and writes that do not fit get an error.
+        /// The databases that hold only a cache. Their keys are evicted when the memory is used up. All
+        /// other keys are kept: they are never evicted, and writes that do not fit get an error.
         pub cache: CacheDatabases = [], like [1, 2];
 
-        /// Which cache keys are evicted. "s3-fifo": those that were not requested for the longest time, first
-        /// those that were never requested again. "volatile": the same, but only keys with an expiry. "none":
-        /// none. Without `cache`, these apply to all databases. "auto": "s3-fifo", in a declared cache only.
+        /// Which cache keys are evicted. "s3-fifo": those that were not requested for the longest time,
+        /// first those that were never requested again. "volatile": the same, but only keys with an expiry.
+        /// "none": none. Without `cache`, these apply to all databases. "auto": "s3-fifo", in a declared
+        /// cache only.
         pub eviction: Option<EvictionPolicy> = "auto", like "volatile";
 
-        /// Overrides `cache` by prefix: "never" keeps keys, "usual" makes them a cache, and "first" also evicts
-        /// them before all others. The longest matching prefix applies. Members that differ keep a key.
+        /// Overrides `cache` by prefix: "never" keeps keys, "usual" makes them a cache, and "first" also
+        /// evicts them before all others. The longest matching prefix applies. Members that differ keep a
+        /// key.
         pub keyspace_evict: Vec<PrefixRule<EvictionTurn>> = [], like ["lock:=never", "page:=first"];
 
         /// How much processor time one script (EVAL) may take. A script that takes longer is stopped

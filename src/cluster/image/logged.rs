@@ -56,6 +56,7 @@ impl FoundLog {
         &self,
         partition: PartitionId,
         cuts: &BTreeSet<Cut>,
+        room: u64,
         hasher: KeyHasher,
     ) -> Result<RecordSet, Flaw> {
         let image = self
@@ -69,7 +70,7 @@ impl FoundLog {
             Some((image.encoded(located).ok()?, located.section.floor))
         });
         let (mut records, floor) = cache.unwrap_or((Vec::new(), self.floor));
-        let floor = floor.max(self.saved.read(partition, cuts, &mut records)?);
+        let floor = floor.max(self.saved.read(partition, cuts, room, &mut records)?);
         RecordSet::new(records, floor, hasher).ok_or(Flaw::Malformed)
     }
 }

@@ -309,7 +309,7 @@ impl Restart {
     pub(crate) fn read(&self, partition: PartitionId) -> Option<RecordSet> {
         let log = self.log_with(partition);
         let read = match &log {
-            Some(log) => log.read(partition, &self.log.cuts(), self.hasher),
+            Some(log) => log.read(partition, &self.log.cuts(), self.work_bytes(), self.hasher),
             None => self.image_with(partition)?.read(partition, self.hasher),
         };
         // It may have been released meanwhile.
@@ -384,6 +384,15 @@ impl Restart {
     /// Whether this node has had a data directory before this start.
     pub(crate) const fn has_run_before(&self) -> bool {
         self.last_incarnation > 0
+    }
+
+    /// How many saved bytes may be read at a time. They are in memory several times over.
+    pub(crate) fn work_bytes(&self) -> u64 {
+        let memory = self.replica.memory();
+        let used = memory.overhead() + self.replica.shared_store().bytes();
+        memory.bytes().map_or(u64::MAX, |limit| {
+            (limit - limit / 8).saturating_sub(used) / 8
+        })
     }
 
     /// Sets what is saved.

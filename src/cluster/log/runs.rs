@@ -167,16 +167,18 @@ impl SavedLog {
     }
 
     /// Appends the records of a partition, and returns its eviction floor. A key may get one record from each run.
+    /// `room`: how many bytes of other partitions may stay in memory for the next calls.
     pub(crate) fn read(
         &self,
         partition: PartitionId,
         cuts: &BTreeSet<Cut>,
+        room: u64,
         out: &mut Vec<u8>,
     ) -> Result<Version, Flaw> {
         let is_cut = |time: HlcTime| cuts.iter().any(|cut| cut.voids(time));
         let mut floor = Version::default();
         for run in &self.runs {
-            floor = floor.max(run.replay(partition, is_cut, out)?);
+            floor = floor.max(run.replay(partition, is_cut, room, out)?);
             // What was restored may have met a newer record, which the cut has voided.
             let is_whole = run
                 .completed
@@ -281,6 +283,7 @@ impl Run {
         &self,
         partition: PartitionId,
         is_cut: impl Fn(HlcTime) -> bool,
+        room: u64,
         out: &mut Vec<u8>,
     ) -> Result<Version, Flaw> {
         let image = self
@@ -292,7 +295,7 @@ impl Run {
                 Some((image, located)) => (image.encoded(located)?, located.section.floor),
                 None => Default::default(),
             };
-        let entries = self.entries(partition)?;
+        let entries = self.entries(partition, room)?;
         let mut replay = PartitionReplay::of_image(&saved).ok_or(Flaw::Malformed)?;
         // A record beyond the last mark comes from a clock that was reset since.
         replay
@@ -303,7 +306,7 @@ impl Run {
     }
 
     /// The entries of a partition since it was last cleared.
-    fn entries(&self, partition: PartitionId) -> Result<Arc<Vec<u8>>, Flaw> {
+    fn entries(&self, partition: PartitionId, room: u64) -> Result<Arc<Vec<u8>>, Flaw> {
         if let Some(found) = lock(&self.recent)
             .iter()
             .find_map(|entries| entries.get(&partition))
@@ -311,7 +314,8 @@ impl Run {
             return Ok(Arc::clone(found));
         }
         let group = Store::group(partition);
-        let is_kept = self.group_bytes(group) <= RECENT_BYTES_MAX;
+        let is_kept = self.group_bytes(group) <= room.min(RECENT_BYTES_MAX);
+        lock(&self.recent).truncate(if is_kept { RECENT_GROUPS - 1 } else { 0 });
         let wanted = Store::partitions_of(group).filter(|other| is_kept || *other == partition);
         let mut all = BTreeMap::from_iter(wanted.map(|partition| (partition, Vec::new())));
         for chunk in self.chunks.get(&group).into_iter().flatten() {
@@ -335,9 +339,7 @@ impl Run {
         );
         let found = Arc::clone(&all[&partition]);
         if is_kept {
-            let mut recent = lock(&self.recent);
-            recent.truncate(RECENT_GROUPS - 1);
-            recent.push_front(all);
+            lock(&self.recent).push_front(all);
         }
         Ok(found)
     }

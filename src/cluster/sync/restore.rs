@@ -1,5 +1,6 @@
 //! Restores the partitions of an [image or a log](crate::image), each as soon as enough other homes are there.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -42,6 +43,8 @@ struct Pass<'a> {
     /// The homes that nobody waits for any more.
     lost: BTreeSet<NodeTag>,
     left: Mutex<BTreeSet<PartitionId>>,
+    /// The longest partitions come first, while there is room for their copies.
+    long: Vec<PartitionId>,
     patience: &'a Mutex<PagePatience>,
 }
 
@@ -92,11 +95,15 @@ impl Restorer {
             let pass = Pass {
                 view,
                 lost,
+                long: self.long_partitions(&left),
                 left: Mutex::new(left),
                 patience: &patience,
             };
             // One stores records while the other waits for a peer.
-            tokio::join!(Box::pin(self.work(&pass)), Box::pin(self.work(&pass)));
+            tokio::join!(
+                Box::pin(self.work(&pass, true)),
+                Box::pin(self.work(&pass, false))
+            );
             self.replica.wake_sync();
             if seals.count() == 0 {
                 break;
@@ -155,8 +162,30 @@ impl Restorer {
             .min(view.homes(PartitionId(0)).len())
     }
 
-    async fn work(self: &Arc<Self>, pass: &Pass<'_>) -> Option<()> {
+    /// The partitions of the long groups, the longest group first.
+    fn long_partitions(&self, all: &BTreeSet<PartitionId>) -> Vec<PartitionId> {
+        let all = Vec::from_iter(all.iter().copied());
+        let groups = all.chunk_by(|a, b| Store::group(*a) == Store::group(*b));
+        let bytes = |group: &[PartitionId]| {
+            group
+                .iter()
+                .filter_map(|partition| self.restart.bytes(*partition))
+                .sum::<u64>()
+        };
+        let mut sized = Vec::from_iter(groups.map(|group| (bytes(group), group)));
+        sized.retain(|(bytes, _)| *bytes >= BATCH_BYTES_MIN);
+        sized.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        sized
+            .into_iter()
+            .flat_map(|(_, group)| group)
+            .copied()
+            .collect()
+    }
+
+    /// Only the first worker goes on when memory is scarce.
+    async fn work(self: &Arc<Self>, pass: &Pass<'_>, is_first: bool) -> Option<()> {
         while self.node.view.borrow().version() == pass.view.version() {
+            (is_first || self.restart.work_bytes() >= BATCH_BYTES_MAX).then_some(())?;
             self.restart.log.keep_up().await;
             let batch = self.next_batch(pass)?;
             let view = Arc::clone(&pass.view);
@@ -208,14 +237,16 @@ impl Restorer {
         let first = left
             .iter()
             .find(|partition| self.replica.seals.is_wanted(**partition))
+            .or_else(|| pass.long.iter().find(|partition| left.contains(partition)))
             .or_else(|| left.first())?;
+        let bytes_max = self.restart.work_bytes().clamp(1, BATCH_BYTES_MAX);
         let mut batch = Vec::<PartitionId>::new();
         let mut bytes = 0;
         for &partition in left.range(Store::partitions_of(Store::group(*first)).next()?..) {
             let is_new_group = batch
                 .last()
                 .is_some_and(|last| Store::group(*last) != Store::group(partition));
-            if bytes >= BATCH_BYTES_MAX || (is_new_group && bytes >= BATCH_BYTES_MIN) {
+            if bytes >= bytes_max || (is_new_group && bytes >= BATCH_BYTES_MIN) {
                 break;
             }
             bytes += self.restart.bytes(partition).unwrap_or(0) + EMPTY_BYTES;

@@ -32,13 +32,11 @@ impl Replica {
         !self.headroom().admits(WriteRole::Producer, margin as usize)
     }
 
-    /// Whether most of the memory is used, eviction cannot free any, and tombstones take an eighth of it.
+    /// Whether the node is nearly full and cannot evict, and tombstones take an eighth of its memory.
     #[must_use]
     pub fn is_crowded_by_tombstones(&self) -> bool {
-        let memory = &self.memory;
-        !memory.has_victims()
-            && memory.is_scarce(self.store.bytes())
-            && self.store.tombstone_bytes() >= memory.bytes().unwrap_or(u64::MAX) / 8
+        self.headroom().is_limited()
+            && self.store.tombstone_bytes() >= self.memory.bytes().unwrap_or(u64::MAX) / 8
     }
 
     /// Whether there is memory to copy records from other nodes.

@@ -253,6 +253,17 @@ fn a_member_that_is_down_is_removed_before_tombstones_fill_the_memory() {
         &["persist=log", "cache=none", "keyspace_evict="],
         async |ring| {
             ring.cluster_mut().limit_memory(1 << 20);
+            // There are so few partitions that the members' shares differ much.
+            for member in ring.members.clone() {
+                let cluster = ring.cluster();
+                let held = cluster.view().homes_held(cluster.tag(member)) as u64;
+                cluster
+                    .status(member)
+                    .unwrap()
+                    .replica
+                    .memory()
+                    .set(Some(held * 60_000));
+            }
             crash(&ring, [3]);
             sleep(70 * SECOND).await;
             let name = "k".repeat(500);
