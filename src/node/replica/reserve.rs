@@ -32,10 +32,12 @@ impl Replica {
         !self.headroom().admits(WriteRole::Producer, margin as usize)
     }
 
-    /// Whether the node is nearly full and cannot evict, and tombstones take an eighth of its memory.
+    /// Whether tombstones take an eighth of the memory of a node that cannot evict, while there is still room for the share of
+    /// another member.
     #[must_use]
     pub fn is_crowded_by_tombstones(&self) -> bool {
-        self.headroom().is_limited()
+        !self.memory.has_victims()
+            && !self.headroom().is_limited()
             && self.store.tombstone_bytes() >= self.memory.bytes().unwrap_or(u64::MAX) / 8
     }
 

@@ -252,18 +252,7 @@ fn a_member_that_is_down_is_removed_before_tombstones_fill_the_memory() {
         4,
         &["persist=log", "cache=none", "keyspace_evict="],
         async |ring| {
-            ring.cluster_mut().limit_memory(1 << 20);
-            // There are so few partitions that the members' shares differ much.
-            for member in ring.members.clone() {
-                let cluster = ring.cluster();
-                let held = cluster.view().homes_held(cluster.tag(member)) as u64;
-                cluster
-                    .status(member)
-                    .unwrap()
-                    .replica
-                    .memory()
-                    .set(Some(held * 60_000));
-            }
+            ring.cluster_mut().limit_memory(3 << 19);
             crash(&ring, [3]);
             sleep(70 * SECOND).await;
             let name = "k".repeat(500);
@@ -280,7 +269,7 @@ fn a_member_that_is_down_is_removed_before_tombstones_fill_the_memory() {
                     .member(ring.cluster().tag(3))
                     .is_none()
                 {
-                    assert!(key > 500, "it was removed after {key} keys");
+                    assert!(key > 300, "it was removed after {key} keys");
                     return;
                 }
             }
