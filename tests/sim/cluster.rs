@@ -539,7 +539,9 @@ impl Cluster {
         let is_failing = node.disk.is_failing();
         node.disk.set_failing(false);
         let started = app::assemble(&settings, doors).expect("the journal opens");
-        node.disk.set_failing(is_failing);
+        if is_failing {
+            node.disk.fail_beside_log();
+        }
         if self.has_previous_release && crate::previous::runs_it(node) {
             started
                 .status

@@ -23,12 +23,25 @@ use crate::world::network::spawn;
 pub(crate) struct SimDisk {
     files: MemoryDisk,
     journal: SimJournal,
+    /// The files of the write log do not fail with the others.
+    spares_log: AtomicBool,
     /// The last file written, and what it held before.
     before: Mutex<Option<(String, Option<Vec<u8>>)>>,
 }
 
 impl SimDisk {
+    /// Lets all but the write log fail.
+    pub(crate) fn fail_beside_log(&self) {
+        self.set_failing(true);
+        self.spares_log.store(true, Ordering::Relaxed);
+    }
+
+    fn refuses(&self, name: &str) -> bool {
+        self.is_failing() && !(name.starts_with("log.") && self.spares_log.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn set_failing(&self, fails: bool) {
+        self.spares_log.store(false, Ordering::Relaxed);
         self.journal.0.fails.store(fails, Ordering::Relaxed);
     }
 
@@ -62,7 +75,7 @@ impl Disk for SimDisk {
     }
 
     fn write(&self, name: &str, content: &[u8]) -> Result<(), DiskError> {
-        if self.journal.0.fails.load(Ordering::Relaxed) {
+        if self.refuses(name) {
             return Err(DiskError {
                 action: "write",
                 path: PathBuf::from(name),
@@ -77,7 +90,7 @@ impl Disk for SimDisk {
     }
 
     fn append_long(&self, name: &str, parts: &[bytes::Bytes]) -> Result<(), DiskError> {
-        if self.is_failing() {
+        if self.refuses(name) {
             // A disk that fails, or a crash, leaves a part of the frame.
             let whole = parts.concat();
             self.files

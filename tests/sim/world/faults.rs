@@ -327,7 +327,12 @@ impl Faults {
                 ));
             }
             Fault::DiskError => {
-                cluster.nodes[one].disk.set_failing(true);
+                // If most logs of a key fail, its producers are refused. `crashes` tests that.
+                if one == 0 && cluster.quorum().n() >= 3 {
+                    cluster.nodes[one].disk.set_failing(true);
+                } else {
+                    cluster.nodes[one].disk.fail_beside_log();
+                }
                 cure(Undo::Disk(one));
             }
             Fault::DiskLosesWrite => {
