@@ -368,7 +368,7 @@ async fn filled_with(seed: u64, nodes: u8, breakage: Option<Breakage>) -> Cluste
     let mut cluster = Cluster::new(seed, nodes, plan).with_sidecars(seed, plan.breakage.is_none());
     // These scenarios decide themselves what becomes of a tombstone.
     cluster.is_scarce = false;
-    cluster.more_settings.push("persist=shutdown".into());
+    cluster.more_settings = vec!["persist=shutdown".into()];
     (0..nodes).for_each(|node| cluster.start_node(node.into(), &Memory::Nothing));
     agree(&mut cluster).await;
     sleep(3 * SECOND).await;

@@ -228,7 +228,12 @@ fn a_loss_is_given_up_beside_a_node_of_the_previous_release() {
     };
     let mut cluster = Cluster::start(
         3,
-        &[LOAD_TIMEOUT, "on_loss=continue", "auto_remove_after=45s"],
+        &[
+            LOAD_TIMEOUT,
+            "on_loss=continue",
+            "auto_remove_after=45s",
+            "persist=off",
+        ],
     );
     eventually("all are ready", PATIENCE, || cluster.settled());
     replace(&mut cluster, 2, &mut previous);

@@ -94,6 +94,8 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<u64, String> 
 impl World {
     async fn start(seed: u64, members: u8, more: &[&'static str]) -> Self {
         let settings = [SETTINGS, &["keyspace_evict=log:=never,job:=never"], more].concat();
+        // Its ballast must be evictable.
+        let settings = [&["cache=all"], &settings[..]].concat();
         let ring = Box::pin(Deployed::start(seed, members, None, &settings)).await;
         ring.set_delay(1);
         let padding = format!(" {}", "0".repeat(100)).repeat(PADDING);
