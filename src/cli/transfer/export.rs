@@ -73,7 +73,7 @@ pub fn export(args: &ExportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     } else {
         TransferProgress::new(out)
     };
-    let mut tries_left = if file.is_file() || !file.exists() && !is_standard_output(&file) {
+    let mut tries_left = if !is_standard_output(&file) && (file.is_file() || !file.exists()) {
         TRIES_MAX
     } else {
         1
