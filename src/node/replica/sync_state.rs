@@ -248,7 +248,7 @@ impl Replica {
             ),
             Metric::gauge(
                 "lost_partitions",
-                "How many have since the start",
+                "Partitions that have come back with too few of their copies since the start",
                 partitions as u64,
             ),
             Metric::gauge(
