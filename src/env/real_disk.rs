@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -166,13 +166,17 @@ impl Disk for RealDisk {
         // A file that exists would keep its mode.
         self.remove_long(name)?;
         let path = self.dir.join(name);
-        let mut file = OpenOptions::new()
+        let file = OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(&path)
             .map_err(failed("create", &path))?;
-        fill(&mut file).map_err(failed("write", &path))?;
+        fill(&mut SyncedInSteps {
+            file: &file,
+            unsynced: 0,
+        })
+        .map_err(failed("write", &path))?;
         file.sync_all().map_err(failed("sync", &path))
     }
 
@@ -186,12 +190,7 @@ impl Disk for RealDisk {
                 .open(&path)
                 .map_err(failed("open", &path))?,
         };
-        let mut out = BufWriter::with_capacity(WRITTEN_BYTES, &file);
-        let written = parts.iter().try_for_each(|part| out.write_all(part));
-        written
-            .and_then(|()| out.flush())
-            .map_err(failed("write", &path))?;
-        drop(out);
+        write_parts(&file, parts).map_err(failed("write", &path))?;
         file.sync_data().map_err(failed("sync", &path))?;
         *lock(&self.appended) = Some((name.to_owned(), file));
         Ok(())
@@ -295,7 +294,44 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskEr
 
 const PROBE: &str = "write-probe";
 /// Short parts are written together, up to this size.
-const WRITTEN_BYTES: usize = 256 * 1024;
+/// Syncs a long file while it is written. A sync of the write log may have to wait for all that other files have not synced.
+struct SyncedInSteps<'a> {
+    file: &'a File,
+    unsynced: usize,
+}
+
+impl Write for SyncedInSteps<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced >= UNSYNCED_BYTES_MAX {
+            self.file.sync_data()?;
+            self.unsynced = 0;
+        }
+        let written = self
+            .file
+            .write(&bytes[..bytes.len().min(UNSYNCED_BYTES_MAX)])?;
+        self.unsynced += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+const UNSYNCED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Writes all parts, many with each call.
+fn write_parts(mut file: &File, parts: &[Bytes]) -> io::Result<()> {
+    let mut slices = Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)));
+    let mut rest = &mut slices[..];
+    while !rest.is_empty() {
+        match file.write_vectored(rest)? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            written => IoSlice::advance_slices(&mut rest, written),
+        }
+    }
+    Ok(())
+}
 
 #[cfg(test)]
 mod tests {

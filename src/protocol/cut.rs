@@ -59,10 +59,11 @@ pub struct CutReport {
 }
 
 impl Cut {
-    /// Whether a version of this time is void.
+    /// Whether a version of this time is void in the log of a run with this last mark. A later run may have got it from a hint,
+    /// like a late message, and then lacks the value before.
     #[must_use]
-    pub fn voids(self, time: HlcTime) -> bool {
-        (self.from..=self.until).contains(&time.millis())
+    pub fn voids(self, time: HlcTime, mark: HlcTime) -> bool {
+        self.from <= time.millis() && time <= mark && mark.millis() <= self.until
     }
 
     /// The cuts that apply, given the reports of this member and of others. `None`: one that has not replied may have a later
@@ -149,6 +150,17 @@ mod tests {
             decide(&[crashed, LogEnd::Sealed(at(20_000))], true),
             Some(vec![])
         );
+    }
+
+    #[test]
+    fn a_cut_spares_later_runs() {
+        let cut = Cut {
+            from: Millis(9_500),
+            until: Millis(10_020),
+        };
+        let voids = |time, mark| cut.voids(at(time), at(mark));
+        assert!(voids(9_500, 9_930) && voids(10_020, 10_020));
+        assert!(!voids(9_499, 9_930) && !voids(9_500, 13_000));
     }
 
     #[test]

@@ -23,12 +23,7 @@ impl Store {
             return false;
         };
         let group = &mut *group;
-        let fits = |entries: &StoredCollection| {
-            entries.head.is_empty()
-                && entries.kind != Kind::String
-                && entries.bytes() >= LARGE_COLLECTION_BYTES
-                && is_quick(entries)
-        };
+        let fits = |entries: &StoredCollection| may_change_in_place(entries) && is_quick(entries);
         let Some((slot, packed)) = group
             .find(key)
             .filter(|(_, packed)| packed.entries().is_some_and(fits))
@@ -47,7 +42,7 @@ impl Store {
         slot.add_use();
         let place = slot.place();
         let before = Held::of(packed);
-        let replaced = self.before_change(key, packed, version.hlc);
+        let (replaced, reopened) = self.before_change_in_place(key, packed, version.hlc);
         let Some(entries) = group.slab.swap_entries(place, None) else {
             return false;
         };
@@ -59,11 +54,14 @@ impl Store {
             version,
         );
         match record.body {
-            Body::Large(same) if record.version != version => drop(
+            Body::Large(same) if record.version != version => {
                 group
                     .slab
-                    .swap_entries(place, Some(Box::new(same.into_entries()))),
-            ),
+                    .swap_entries(place, Some(Box::new(same.into_entries())));
+                if reopened.is_some() {
+                    self.unsaved.note(key, group.slab.get(place), replaced);
+                }
+            }
             _ => {
                 let emptied = Held::of(group.slab.get(place));
                 let (record, ready) = ReadyRecord::if_large(key.bytes, &record);
@@ -86,4 +84,10 @@ impl Store {
         }
         true
     }
+}
+
+fn may_change_in_place(entries: &StoredCollection) -> bool {
+    entries.head.is_empty()
+        && entries.kind != Kind::String
+        && entries.bytes() >= LARGE_COLLECTION_BYTES
 }

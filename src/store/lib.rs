@@ -8,6 +8,7 @@
 
 mod acceptor;
 mod account;
+mod batch;
 mod catalog;
 mod changes;
 mod compare;
@@ -58,6 +59,7 @@ use self::packed::Layout;
 use self::purge::{Churn, Purges};
 use self::slab::Arrival;
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
+pub use batch::Batch;
 pub use compare::{Rolled, Scrubbed, States};
 pub use dump::PartitionDump;
 pub use evict::{EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate};
@@ -83,7 +85,7 @@ pub use settled::{SettledState, TablePlace};
 pub use share::Share;
 use together::GatedGroups;
 pub use together::Replacement;
-pub use unsaved::{Batch, Unsaved};
+pub use unsaved::Unsaved;
 
 /// All records of one node.
 #[derive(Debug)]
@@ -757,7 +759,7 @@ struct Arriving<'a> {
     is_merged: bool,
     origin: Origin,
     /// What the key held, if that was changed in place.
-    replaced: Option<unsaved::Replaced>,
+    replaced: Option<batch::Replaced>,
 }
 
 impl<'a> Arriving<'a> {

@@ -36,6 +36,22 @@ impl<'a> LogEntry<'a> {
         })
     }
 
+    /// Passes each of these entries to `take`, with its partition. `None`: they are malformed.
+    pub fn split(mut entries: &[u8], mut take: impl FnMut(PartitionId, &[u8])) -> Option<()> {
+        while !entries.is_empty() {
+            let from = entries;
+            let partition = LogEntry::read(&mut entries)?.partition;
+            take(partition, &from[..from.len() - entries.len()]);
+        }
+        Some(())
+    }
+
+    /// [`Self::write`] appends no more than this.
+    pub(super) fn bytes_max(self) -> usize {
+        HEAD_BYTES_MAX + self.saved.key.len() + self.saved.record.value.map_or_default(<[u8]>::len)
+    }
+
+    #[inline]
     pub(super) fn write(self, out: &mut Vec<u8>) {
         self.write_start(out);
         self.saved.write(out);
@@ -90,7 +106,7 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    pub(super) fn extend(&mut self, parts: Vec<Bytes>) {
+    pub(super) fn extend(&mut self, parts: impl IntoIterator<Item = Bytes>) {
         for part in parts {
             if part.len() < SHARED_BYTES_MIN {
                 self.open.extend_from_slice(&part);
@@ -109,4 +125,5 @@ impl Pieces {
     }
 }
 
-const SHARED_BYTES_MIN: usize = 1_024;
+const SHARED_BYTES_MIN: usize = 256;
+const HEAD_BYTES_MAX: usize = 70;

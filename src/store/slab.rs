@@ -527,9 +527,10 @@ impl Slab {
                 }
             }
         }
+        let slab_bytes = self.segments.len() * SEGMENT_BYTES;
         let segment = &mut self.segments[self.open];
         let place = SlabPlace::in_segment(self.open, segment.bytes.len())?;
-        segment.reserve(bytes);
+        segment.reserve(bytes, slab_bytes);
         Some((place, segment))
     }
 
@@ -558,14 +559,15 @@ impl Segment {
         self.dead > SPARSE_BYTES_MIN && self.dead * 4 > self.bytes.len()
     }
 
-    /// Grows by an eighth, so that many partitions together waste little memory.
-    fn reserve(&mut self, bytes: usize) {
+    /// Grows by an eighth, so that many partitions together waste little memory. A large slab can afford longer steps.
+    fn reserve(&mut self, bytes: usize, slab_bytes: usize) {
         let len = self.bytes.len();
         let capacity = self.bytes.capacity();
         if len + bytes > capacity {
-            let wanted = (capacity + capacity / 8)
-                .max(len + bytes)
-                .next_multiple_of(64);
+            let wanted = (capacity
+                + (capacity / 8).max(slab_bytes.saturating_sub(SEGMENT_BYTES) / 128))
+            .max(len + bytes)
+            .next_multiple_of(64);
             self.bytes.reserve_exact(wanted.min(SEGMENT_BYTES) - len);
         }
     }

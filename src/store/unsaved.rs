@@ -1,23 +1,15 @@
 //! The changes that wait for the write log, in the order in which they were made.
-//!
-//! A cut of the log falls only on a multiple of [`CUT_GRID_MS`]. So of the changes of a key between two such times only the last
-//! one is needed, and a busy value is written a few times per second however often it changes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
-use std::hash::BuildHasherDefault;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
-use bytes::Bytes;
-
-use super::log_entry::{LogEntry, Pieces, base_name};
+use super::batch::{Batch, Replaced};
+use super::log_entry::LogEntry;
 use super::packed::Packed;
-use super::{SavedRecord, Store, group_of};
+use super::{SavedRecord, Store};
 use quorate_core::model::{
-    CUT_GRID_MS, CacheRules, Database, DatabaseSet, HashedKey, HlcTime, PartitionId, Spread, Stamp,
-    StoredCollection, lock,
+    CacheRules, Database, DatabaseSet, HashedKey, HlcTime, PartitionId, lock,
 };
 
 /// The buffer between a store and its log.
@@ -29,9 +21,13 @@ pub struct Unsaved {
     /// The size of the batch, and its limit.
     bytes: AtomicUsize,
     bytes_max: AtomicUsize,
+    /// See [`Self::set_bytes_due`].
+    bytes_due: AtomicUsize,
     is_slow: AtomicBool,
     is_failing: AtomicBool,
     state: Mutex<State>,
+    /// Shared while an entry of the batch lacks its value.
+    reopened: RwLock<()>,
     wake: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -40,56 +36,9 @@ struct State {
     /// The keys that these rules keep are logged.
     rules: CacheRules,
     batch: Batch,
-    /// The place of the latest long entry of each key, by its hash.
-    latest: HashMap<u64, usize, BuildHasherDefault<Spread>>,
     is_woken: bool,
     /// Of the batches that were taken, all records up to this time survive any crash.
     saved_until: HlcTime,
-}
-
-/// The changes for one frame of the log.
-#[derive(Debug, Default)]
-pub struct Batch {
-    short: Vec<u8>,
-    long: Vec<Long>,
-    entries: Vec<(PartitionId, Place)>,
-    bytes: usize,
-    largest: usize,
-    oldest: Option<HlcTime>,
-    /// No record of the batch is newer.
-    pub newest: HlcTime,
-    /// The partitions whose earlier records are void, each with the number of entries that came before that.
-    cleared: BTreeMap<PartitionId, usize>,
-    /// The partitions that are complete with this batch.
-    pub completed: BTreeSet<PartitionId>,
-    /// Changes are missing, so the log cannot go on without a new image.
-    pub has_gap: bool,
-    /// The log holds records that it should not, or lacks keys that are logged from now on.
-    pub wants_image: bool,
-}
-
-#[derive(Debug)]
-enum Place {
-    Short(Range<usize>),
-    Long(usize),
-}
-
-/// An entry that a later change of its key may replace.
-#[derive(Debug)]
-struct Long {
-    /// The encoded entry, without a value that is stored apart.
-    encoded: Vec<u8>,
-    stamp: Stamp,
-    value: Option<StoredCollection>,
-    before: Option<Replaced>,
-    bytes: usize,
-}
-
-/// The record that a change has replaced.
-#[derive(Debug)]
-pub(super) struct Replaced {
-    pub(super) stamp: Stamp,
-    pub(super) value: Option<StoredCollection>,
 }
 
 impl Unsaved {
@@ -109,7 +58,23 @@ impl Unsaved {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Sets the limit of a batch. Its largest entry does not count.
+    /// Whether any key of a client is logged.
+    pub fn logs_clients(&self) -> bool {
+        self.is_on() && self.skipped.load(Ordering::Relaxed) != DatabaseSet::ALL.bits()
+    }
+
+    /// Sets from which size on a batch [is large](Self::is_large).
+    pub fn set_bytes_due(&self, bytes: usize) {
+        self.bytes_due.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The size of the batch.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets the limit of a batch while a sync is overdue. Its largest entry does not count.
     pub fn set_bytes_max(&self, bytes: usize) {
         self.bytes_max.store(bytes, Ordering::Relaxed);
     }
@@ -144,8 +109,7 @@ impl Unsaved {
     pub(super) fn on_cleared(&self, partitions: &[PartitionId]) {
         self.change(|batch| {
             for partition in partitions {
-                batch.completed.remove(partition);
-                batch.cleared.insert(*partition, batch.entries.len());
+                batch.clear(*partition);
             }
         });
     }
@@ -197,14 +161,20 @@ impl Unsaved {
         if held.entries().is_none() && held.len() < LONG_BYTES {
             batch.add_short(entry);
         } else {
-            let place = state.latest.entry(key.hash).or_insert(usize::MAX);
-            outdated = batch.add_long(entry, held.entries(), before, place);
+            outdated = batch.add_long(key.hash, entry, held.entries(), before);
         }
         let bytes = batch.counted();
         let bytes_max = self.bytes_max.load(Ordering::Relaxed);
-        batch.has_gap = bytes > bytes_max;
+        // Writers that have waited for the log go on together.
+        batch.has_gap = bytes
+            > bytes_max
+                * if self.is_slow.load(Ordering::Relaxed) {
+                    1
+                } else {
+                    BURST_FACTOR
+                };
         self.bytes.store(bytes, Ordering::Relaxed);
-        let is_large = (bytes_before..bytes).contains(&(bytes_max / 4));
+        let is_large = (bytes_before..bytes).contains(&self.bytes_due.load(Ordering::Relaxed));
         let wakes = !std::mem::replace(&mut state.is_woken, true) || is_large;
         drop(guard);
         drop(outdated);
@@ -233,19 +203,24 @@ impl Unsaved {
 
     /// How many changes the batch has.
     pub fn entries(&self) -> usize {
-        lock(&self.state).batch.entries.len()
+        lock(&self.state).batch.entries
     }
 
     /// Whether the batch should be written without waiting for more. Copies of partitions wait meanwhile.
     pub fn is_large(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) > self.bytes_max.load(Ordering::Relaxed) / 4
+        self.bytes() > self.bytes_due.load(Ordering::Relaxed)
     }
 
     /// Whether writes should be slowed, so that the log catches up.
     #[inline]
     pub fn is_behind(&self) -> bool {
         self.is_slow.load(Ordering::Relaxed)
-            || self.bytes.load(Ordering::Relaxed) > self.bytes_max.load(Ordering::Relaxed) / 2
+            || self.bytes() > 2 * self.bytes_due.load(Ordering::Relaxed)
+    }
+
+    /// Whether further writes may soon cause a gap.
+    pub fn is_far_behind(&self) -> bool {
+        self.bytes() > self.bytes_max.load(Ordering::Relaxed) / 2
     }
 
     /// Sets whether a sync is overdue.
@@ -292,129 +267,6 @@ impl State {
     }
 }
 
-impl Batch {
-    const fn counted(&self) -> usize {
-        self.bytes.saturating_sub(self.largest)
-    }
-
-    fn add_short(&mut self, entry: LogEntry<'_>) {
-        let start = self.short.len();
-        entry.write(&mut self.short);
-        self.entries
-            .push((entry.partition, Place::Short(start..self.short.len())));
-        self.bytes += self.short.len() - start + size_of::<(PartitionId, Place)>();
-    }
-
-    /// `place`: that of the key's latest long entry. Returns a value that is no longer needed.
-    fn add_long(
-        &mut self,
-        entry: LogEntry<'_>,
-        value: Option<&StoredCollection>,
-        before: Option<Replaced>,
-        place: &mut usize,
-    ) -> Option<StoredCollection> {
-        let record = entry.saved.record;
-        let step = |stamp: Stamp| stamp.newest().hlc.millis().0 / CUT_GRID_MS;
-        // Mergeable values may differ although their stamps do not.
-        let follows = |last: &Long| {
-            before
-                .as_ref()
-                .is_some_and(|before| before.stamp == last.stamp)
-                && step(last.stamp) == step(record.stamp())
-                && !record.kind.is_mergeable()
-        };
-        if !self.long.get(*place).is_some_and(follows) {
-            *place = self.long.len();
-            self.entries.push((entry.partition, Place::Long(*place)));
-            self.long.push(Long {
-                encoded: Vec::new(),
-                stamp: record.stamp(),
-                value: None,
-                // A plain write has nothing in common with it.
-                before: before.filter(|_| {
-                    !record.version.is_plain() || record.version != record.expiry.version
-                }),
-                bytes: 0,
-            });
-        }
-        let long = &mut self.long[*place];
-        long.stamp = record.stamp();
-        long.encoded.clear();
-        long.encoded
-            .reserve_exact(record.value_bytes() + entry.saved.key.len() + HEAD_BYTES);
-        entry.write(&mut long.encoded);
-        let base = long
-            .before
-            .as_ref()
-            .and_then(|before| before.value.as_ref());
-        let changed = value.map_or_default(|value| {
-            value
-                .bytes()
-                .abs_diff(base.map_or_default(StoredCollection::bytes))
-        });
-        let bytes = size_of::<Long>() + long.encoded.len() + changed;
-        self.bytes = self.bytes - std::mem::replace(&mut long.bytes, bytes) + bytes;
-        self.largest = self.largest.max(bytes);
-        std::mem::replace(&mut long.value, value.cloned())
-    }
-
-    /// The partitions whose earlier records are void.
-    pub fn cleared(&self) -> impl Iterator<Item = PartitionId> {
-        self.cleared.keys().copied()
-    }
-
-    /// Whether there are entries.
-    #[must_use]
-    pub const fn has_entries(&self) -> bool {
-        !self.entries.is_empty()
-    }
-
-    /// The encoded entries of each group of partitions.
-    #[must_use]
-    pub fn into_chunks(mut self) -> Vec<(u16, Vec<Bytes>)> {
-        let mut groups = Vec::<Option<Pieces>>::new();
-        for (number, (partition, place)) in self.entries.iter().enumerate() {
-            if self
-                .cleared
-                .get(partition)
-                .is_some_and(|before| number < *before)
-            {
-                continue;
-            }
-            let group = usize::from(group_of(*partition));
-            if groups.len() <= group {
-                groups.resize_with(group + 1, Option::default);
-            }
-            let out = groups[group].get_or_insert_default();
-            match place {
-                Place::Short(range) => out.open.extend_from_slice(&self.short[range.clone()]),
-                Place::Long(place) => out.extend(self.long[*place].take_parts()),
-            }
-        }
-        let chunks = (0..).zip(groups);
-        Vec::from_iter(chunks.filter_map(|(group, pieces)| Some((group, pieces?.finish()))))
-    }
-}
-
-impl Long {
-    fn take_parts(&mut self) -> Vec<Bytes> {
-        let encoded = std::mem::take(&mut self.encoded);
-        let Some(value) = &self.value else {
-            return vec![encoded.into()];
-        };
-        let entry = LogEntry {
-            base: self.before.as_ref().map(|before| base_name(before.stamp)),
-            ..LogEntry::read(&mut &encoded[..]).expect("it was encoded here")
-        };
-        entry.parts(
-            value,
-            self.before
-                .as_ref()
-                .and_then(|before| before.value.as_ref()),
-        )
-    }
-}
-
 impl Store {
     /// A record of this time may replace what a key holds. Returns what the log needs of that.
     #[inline]
@@ -427,13 +279,41 @@ impl Store {
         self.moments.before_change(key, Some(held), time);
         self.unsaved.replaced(key, held)
     }
+
+    /// Like [`Self::before_change`]. If the batch has the value, it lets go of it, because each change would copy a path of
+    /// its tree. Then there is a guard: [note](Unsaved::note) the key before dropping it.
+    pub(super) fn before_change_in_place(
+        &self,
+        key: HashedKey<'_>,
+        held: Packed<'_>,
+        time: HlcTime,
+    ) -> (Option<Replaced>, Option<RwLockReadGuard<'_, ()>>) {
+        let Unsaved {
+            reopened, state, ..
+        } = &self.unsaved;
+        let stamp = held.stamp();
+        if self.unsaved.may_log(key) {
+            let guard = reopened.read().unwrap_or_else(PoisonError::into_inner);
+            if lock(state).batch.reopen(key.hash, stamp, time).is_some() {
+                self.moments.before_change(key, Some(held), time);
+                return (Some(Replaced { stamp, value: None }), Some(guard));
+            }
+        }
+        (self.before_change(key, held, time), None)
+    }
+
     /// Takes the changes since the last call. A transaction of a node that is alone is in one batch.
     pub fn take_unsaved(&self) -> Batch {
         let _no_transaction = self.groups.hold_gate();
+        let _all_values = self
+            .unsaved
+            .reopened
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         let mut state = lock(&self.unsaved.state);
         state.saved_until = state.saved_until();
         state.is_woken = false;
-        state.latest = HashMap::default();
+
         self.unsaved.bytes.store(0, Ordering::Relaxed);
         std::mem::take(&mut state.batch)
     }
@@ -449,5 +329,4 @@ impl fmt::Debug for Unsaved {
 
 /// To replace a shorter entry would cost more than to write it.
 const LONG_BYTES: usize = 384;
-/// An entry is at most this much longer than its key and value.
-const HEAD_BYTES: usize = 62;
+const BURST_FACTOR: usize = 4;

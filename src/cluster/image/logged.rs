@@ -8,7 +8,7 @@ use tracing::{error, info};
 
 use super::{Flaw, RecordSet, Restart};
 use crate::log::{SavedLog, set_aside};
-use quorate_core::model::{KeyHasher, NodeTag, PartitionId, Version, lock};
+use quorate_core::model::{HlcTime, KeyHasher, NodeTag, PartitionId, Version, lock};
 use quorate_protocol::cut::{Cut, CutReport, LogEnd, LogReport};
 
 /// What the saved copy of a partition is worth.
@@ -76,20 +76,23 @@ impl FoundLog {
 }
 
 impl Restart {
-    /// Finds the log, as a source of these partitions.
-    pub(super) fn open_log(&self, wanted: &BTreeSet<PartitionId>) -> Option<FoundLog> {
+    /// Finds the log, as a source of these partitions, and of all that it has with a later state than `outdated`.
+    pub(super) fn open_log(
+        &self,
+        wanted: &BTreeSet<PartitionId>,
+        outdated: Option<HlcTime>,
+    ) -> Option<FoundLog> {
         let saved =
             SavedLog::open(&*self.disk, self.log.run, &self.owner).unwrap_or_else(|flaw| {
                 self.report_log(&flaw);
                 set_aside(&*self.disk, self.log.run);
                 None
             })?;
-        let partitions = BTreeSet::from_iter(
-            wanted
-                .iter()
-                .copied()
-                .filter(|partition| saved.has(*partition)),
-        );
+        let partitions = BTreeSet::from_iter(self.held().filter(|partition| {
+            saved.end_of(*partition).is_some_and(|end| {
+                wanted.contains(partition) || outdated.is_some_and(|time| end > time)
+            })
+        }));
         let sealed = &saved.sealed(self.last_incarnation, self.view.version()) & &partitions;
         let now = self.clock.wall();
         let sections = saved.cache.iter().flat_map(|image| image.sections.values());

@@ -168,8 +168,11 @@ impl Restart {
         let sealed = trusted.map_or_default(|image| self.sealed_in(image));
         let lacking =
             BTreeSet::from_iter(self.held().filter(|partition| !sealed.contains(partition)));
+        let reopened = trusted
+            .filter(|_| self.is_reopened())
+            .map(|image| image.label.clock);
         let log = (!is_handed || !lacking.is_empty())
-            .then(|| self.open_log(&lacking))
+            .then(|| self.open_log(&lacking, reopened))
             .flatten();
         let logged = log.as_ref().map_or_default(|log| log.partitions.clone());
         if self.view.params().n == 1 && (trusted.is_some() || (log.is_some() && self.is_alone())) {
@@ -212,6 +215,9 @@ impl Restart {
 
     /// Continues with the clock and the flushes of the last run, if the image is of its very end.
     fn resume(&self, label: &Label) -> Result<(), Flaw> {
+        if self.is_reopened() {
+            return self.resume_at(label.clock, &label.flushes);
+        }
         match lock(&self.found).name {
             Some(UNFINISHED) => return Err(Flaw::Truncated),
             Some(OPENED) => return Err(Flaw::Outdated),
@@ -221,6 +227,11 @@ impl Restart {
             return Err(Flaw::Outdated);
         }
         self.resume_at(label.clock, &label.flushes)
+    }
+
+    /// Whether a single node has crashed while it restored an image. Its log has what has changed since.
+    fn is_reopened(&self) -> bool {
+        lock(&self.found).name == Some(OPENED) && self.logs() && self.is_alone()
     }
 
     /// Whether there is no other node, so that nothing else can have the records or the time.
@@ -255,13 +266,16 @@ impl Restart {
 
     fn sealed_in(&self, image: &Image) -> BTreeSet<PartitionId> {
         let mut sealed = BTreeSet::new();
+        let has_kept_keys = self.replica.shared_store().unsaved.logs_clients();
         let now = self.clock.wall();
         for section in image.sections.values().map(|section| section.section) {
             match section
                 .sealed_at
                 .map(|at| Duration::from_millis(now.0.saturating_sub(at.0)))
             {
-                Some(age) if age > self.config.age_max => self.report(&Flaw::Old(age.as_secs())),
+                Some(age) if age > self.config.age_max && !has_kept_keys => {
+                    self.report(&Flaw::Old(age.as_secs()));
+                }
                 Some(_) => _ = sealed.insert(section.partition),
                 None => {}
             }

@@ -148,10 +148,10 @@ impl WriteLog {
         is_safe: bool,
     ) -> bool {
         let disk = &*self.env.disk;
-        let files = &mut *lock(&self.files);
+        let mut files = lock(&self.files);
         let unfinished = segment.with(Content::UnfinishedImage);
         let is_safe =
-            is_safe && self.status.borrow().gaps == before.gaps && self.segment(files) == segment;
+            is_safe && self.status.borrow().gaps == before.gaps && self.segment(&files) == segment;
         let named = written.and_then(|bytes| {
             if is_safe {
                 disk.rename_long(
@@ -176,12 +176,14 @@ impl WriteLog {
         if image_bytes.is_some() {
             debug!(image_bytes, "compacted the write log");
             self.set_error(None);
+            // To remove a long file takes longer than a frame may wait.
+            drop(files);
             remove_files(disk, |name| {
                 name.run == self.run && name.number < segment.number
             });
             return true;
         }
-        if before.has_gap && self.segment(files) == segment {
+        if before.has_gap && self.segment(&files) == segment {
             // Without its image, this segment is of no use.
             files.seed = None;
             self.on_gap(named.as_ref().err());
@@ -200,11 +202,11 @@ impl WriteLog {
             return false;
         }
         let end = move |log: &Self| {
-            let files = &mut *lock(&log.files);
+            let mut files = lock(&log.files);
             if log.store.unsaved.is_on() {
                 // First, so that a crash in between does not find half of them.
                 files.stands_alone = !log.status.borrow().has_gap;
-                log.write_frame(files, None);
+                log.write_frame(&mut files, None);
                 if log.status.borrow().has_gap {
                     return false;
                 }
@@ -212,6 +214,7 @@ impl WriteLog {
             if has_flaw {
                 set_aside(&*log.env.disk, log.run);
             } else {
+                drop(files);
                 remove_runs(&*log.env.disk, log.run);
             }
             log.status.send_modify(|status| status.ends_earlier = None);

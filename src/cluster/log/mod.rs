@@ -5,6 +5,7 @@
 
 mod compaction;
 mod format;
+mod pace;
 mod replay;
 mod runs;
 mod writer;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use quorate_core::model::{HlcTime, PartitionId, RecordRef, StoredCollection, patched};
+use quorate_core::model::{HlcTime, RecordRef, StoredCollection, patched};
 use quorate_store::{LogEntry, SavedRecord, base_name};
 
 /// The records of one partition.
@@ -39,6 +39,11 @@ impl<'a> PartitionReplay<'a> {
         is_void: impl Fn(HlcTime) -> bool,
     ) -> Option<()> {
         if !entries.is_empty() {
+            let mut count = 0;
+            LogEntry::split(entries, |_, _| count += 1)?;
+            self.places
+                .reserve(self.records.len() + count.min(RESERVED_MAX));
+            self.records.reserve(count.min(RESERVED_MAX));
             self.places.extend(
                 self.records
                     .iter()
@@ -114,12 +119,5 @@ fn changed(
     before.patched(change.kind, difference).or_else(bytewise)
 }
 
-/// Passes each entry of a chunk to `take`, with its partition. `None`: they are malformed.
-pub(super) fn split(mut chunk: &[u8], mut take: impl FnMut(PartitionId, &[u8])) -> Option<()> {
-    while !chunk.is_empty() {
-        let from = chunk;
-        let partition = LogEntry::read(&mut chunk)?.partition;
-        take(partition, &from[..from.len() - chunk.len()]);
-    }
-    Some(())
-}
+/// Many entries may be of one key.
+const RESERVED_MAX: usize = 16_384;

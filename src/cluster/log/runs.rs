@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use super::format::{Content, Facts, FileName, Frame, SegmentReader};
-use super::replay::{PartitionReplay, split};
+use super::replay::PartitionReplay;
 use crate::image_file::format::{Flaw, Image, Owner, read_checked};
 use quorate_core::model::{CacheRules, HlcTime, PartitionId, Version, lock};
 use quorate_env::{Disk, LongFile};
 use quorate_protocol::cut::{Cut, LogEnd};
-use quorate_store::Store;
+use quorate_store::{LogEntry, Store};
 
 /// All that a node has saved of its kept keys.
 #[derive(Debug)]
@@ -95,15 +95,13 @@ impl SavedLog {
         Ok(Some(log).filter(|log| !log.runs.is_empty()))
     }
 
-    /// Whether the node has held all of a partition at some time since it last became its home.
-    pub(crate) fn has(&self, partition: PartitionId) -> bool {
+    /// The last mark of the last run that has held all of a partition. `None`: none has since the node became its home.
+    pub(crate) fn end_of(&self, partition: PartitionId) -> Option<HlcTime> {
         let knows = |run: &&Run| {
             run.completed.contains_key(&partition) || run.cleared.contains_key(&partition)
         };
-        self.runs
-            .iter()
-            .find(knows)
-            .is_some_and(|run| run.completed.contains_key(&partition))
+        let run = self.runs.iter().find(knows)?;
+        run.completed.contains_key(&partition).then_some(run.mark)
     }
 
     /// The partitions of which the log has all that the node has acknowledged, if its last run was this one.
@@ -175,9 +173,9 @@ impl SavedLog {
         room: u64,
         out: &mut Vec<u8>,
     ) -> Result<Version, Flaw> {
-        let is_cut = |time: HlcTime| cuts.iter().any(|cut| cut.voids(time));
         let mut floor = Version::default();
         for run in &self.runs {
+            let is_cut = |time: HlcTime| cuts.iter().any(|cut| cut.voids(time, run.mark));
             floor = floor.max(run.replay(partition, is_cut, room, out)?);
             // What was restored may have met a newer record, which the cut has voided.
             let is_whole = run
@@ -296,12 +294,21 @@ impl Run {
                 None => Default::default(),
             };
         let entries = self.entries(partition, room)?;
+        let keeps_all = self.rules.iter().all(CacheRules::keeps_all);
+        if entries.is_empty() && keeps_all {
+            out.extend_from_slice(&saved);
+            return Ok(floor);
+        }
+        out.reserve(saved.len() + entries.len());
         let mut replay = PartitionReplay::of_image(&saved).ok_or(Flaw::Malformed)?;
         // A record beyond the last mark comes from a clock that was reset since.
         replay
             .apply(&entries, |time| time > self.mark || is_cut(time))
             .ok_or(Flaw::Malformed)?;
-        replay.write(|key| self.rules.iter().all(|rules| rules.keeps(key)), out);
+        replay.write(
+            |key| keeps_all || self.rules.iter().all(|rules| rules.keeps(key)),
+            out,
+        );
         Ok(floor)
     }
 
@@ -317,7 +324,10 @@ impl Run {
         let is_kept = self.group_bytes(group) <= room.min(RECENT_BYTES_MAX);
         lock(&self.recent).truncate(if is_kept { RECENT_GROUPS - 1 } else { 0 });
         let wanted = Store::partitions_of(group).filter(|other| is_kept || *other == partition);
-        let mut all = BTreeMap::from_iter(wanted.map(|partition| (partition, Vec::new())));
+        let usual = self.group_bytes(group) as usize / Store::partitions_of(group).count();
+        let mut all = BTreeMap::from_iter(
+            wanted.map(|partition| (partition, Vec::with_capacity(usual + usual / 8))),
+        );
         for chunk in self.chunks.get(&group).into_iter().flatten() {
             let file = &*self.segments[chunk.segment as usize];
             let bytes = read_checked(file, chunk.offset, chunk.bytes, chunk.checksum)?;
@@ -331,7 +341,7 @@ impl Run {
                     entries.extend_from_slice(entry);
                 }
             };
-            split(&bytes, take).ok_or(Flaw::Damaged(chunk.offset))?;
+            LogEntry::split(&bytes, take).ok_or(Flaw::Damaged(chunk.offset))?;
         }
         let all = Entries::from_iter(
             all.into_iter()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
 use super::format::{Content, Facts, FileName, Frame, SegmentLabel, encode_frame, encode_label};
+use super::pace::{DiskPace, INTERVAL};
 use crate::image_file::format::Owner;
 use crate::image_file::{owner, saved_flushes};
 use crate::membership::Directory;
-use quorate_core::model::{CacheRules, HlcTime, Millis, NodeTag, PartitionId, lock};
+use quorate_core::model::{CacheRules, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, lock};
 use quorate_core::ring::View;
 use quorate_env::{DiskError, Env};
 use quorate_node::replica::Replica;
@@ -147,7 +148,7 @@ impl WriteLog {
             is_closed: AtomicBool::new(false),
             compacted_from: AtomicU64::new(COMPACTED_FROM),
         };
-        log.follow_memory();
+        log.size_batches(DiskPace::FIRST);
         log.identity();
         Ok(Arc::new(log))
     }
@@ -179,6 +180,12 @@ impl WriteLog {
         self.store.unsaved.entries() as u64
     }
 
+    /// Whether the rules keep any key of a client.
+    #[must_use]
+    pub fn is_for_clients(&self) -> bool {
+        self.store.unsaved.rules().whole_databases() != DatabaseSet::ALL
+    }
+
     /// Has an image written soon.
     pub fn compact_soon(&self) {
         self.status.send_modify(|status| status.wants_image = true);
@@ -195,7 +202,8 @@ impl WriteLog {
     /// Sets from which length on the log is compacted.
     #[cfg(any(debug_assertions, feature = "testing"))]
     pub fn compact_from(&self, bytes: u64) {
-        self.compacted_from.store(bytes, Ordering::Relaxed);
+        self.compacted_from
+            .store(bytes, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// The state of the log. `None`: it is off.
@@ -256,6 +264,7 @@ impl WriteLog {
 
     async fn keep_writing(self: &Arc<Self>) {
         let unsaved = &self.store.unsaved;
+        let mut pace = DiskPace::FIRST;
         loop {
             let needs_mark = self.status().is_some_and(|status| {
                 status.error.is_none() && !status.outlasts_cuts(status.newest)
@@ -272,7 +281,8 @@ impl WriteLog {
                 // More news means that the batch is large.
                 let _elapsed = timeout(INTERVAL, self.wait_until_large()).await;
             }
-            self.follow_memory();
+            let bytes = unsaved.bytes();
+            let begun = self.env.clock.monotonic();
             let mut written =
                 std::pin::pin!(self.aside(|log| log.write_frame(&mut lock(&log.files), None)));
             if timeout(SLOW_AFTER, &mut written).await.is_err() {
@@ -287,6 +297,8 @@ impl WriteLog {
                 }
                 unsaved.set_slow(false);
             }
+            pace = pace.after(bytes, self.env.clock.monotonic() - begun);
+            self.size_batches(pace);
         }
     }
 
@@ -310,11 +322,11 @@ impl WriteLog {
         }
     }
 
-    fn follow_memory(&self) {
+    fn size_batches(&self, pace: DiskPace) {
         let part = self.replica.memory().bytes().unwrap_or(u64::MAX) / BATCH_PART;
-        self.store
-            .unsaved
-            .set_bytes_max(part.clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX) as usize);
+        let bytes_max = part.clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX) as usize;
+        self.store.unsaved.set_bytes_max(bytes_max);
+        self.store.unsaved.set_bytes_due(pace.bytes_due(bytes_max));
     }
 
     /// Runs work that blocks. `None`: the node is stopping.
@@ -342,14 +354,14 @@ impl WriteLog {
         }
         let batch = self.store.take_unsaved();
         let mark = self.replica.newest_time(self.env.clock.wall());
-        for partition in batch.cleared() {
+        for &partition in &batch.cleared {
             files.completed.remove(&partition);
             files.cleared.insert(partition);
         }
         files.completed.extend(&batch.completed);
         if batch.has_gap {
-            warn!("the disk is too slow for the write log: it goes on with a new image");
             self.on_gap(None);
+            self.set_error(Some("the disk is too slow for the writes".to_owned()));
         }
         let is_current = files.label.is_some() && self.store.unsaved.is_on();
         files.seed.take_if(|_| batch.has_gap || !is_current);
@@ -366,7 +378,7 @@ impl WriteLog {
         let frame = Frame {
             mark,
             facts: Some(facts.clone()).filter(|facts| files.facts.as_ref() != Some(facts)),
-            cleared: batch.cleared().collect(),
+            cleared: batch.cleared.iter().copied().collect(),
             completed: batch.completed.iter().copied().collect(),
             chunks: Vec::new(),
             seal: seal.map(|(_, partitions)| partitions),
@@ -523,8 +535,6 @@ impl fmt::Debug for WriteLog {
     }
 }
 
-/// The changes of this time share a frame and a sync.
-const INTERVAL: Duration = Duration::from_millis(100);
 /// Between the marks after the last change. With the reach of a cut and a sync, that stays below a second.
 const MARK_INTERVAL: Duration = Duration::from_millis(200);
 /// With the interval, a little less than a log may be behind the others.

@@ -59,6 +59,7 @@ use self::received_pages::{Copied, PageOutcome, Storing};
 use self::record_pages::RecordPage;
 use self::transfers::{CopyRounds, LONG_BYTES, PagePatience, Transfers};
 use crate::image::Restart;
+use crate::image::holders;
 use crate::stubs::Stub;
 use quorate_core::model::{Backoff, HlcTime, NodeTag, PartitionId, majority_u8};
 use quorate_core::ring::{LossState, Member, MemberState, Phase, Role, View};
@@ -126,7 +127,7 @@ struct Leaving(BTreeMap<NodeTag, Instant>);
 
 impl Leaving {
     /// The nodes from which nothing is expected any more.
-    fn lost(&mut self, view: &View, now: Instant) -> BTreeSet<NodeTag> {
+    fn lost(&mut self, view: &View, own: NodeTag, now: Instant) -> BTreeSet<NodeTag> {
         let is_leaving =
             |member: &&Member| member.state == MemberState::Leaving && !member.reachable;
         let leaving = view.members().iter().filter(is_leaving);
@@ -137,18 +138,18 @@ impl Leaving {
             .0
             .iter()
             .filter(|(_, since)| now >= **since + LOST_AFTER);
-        lost.map(|(tag, _)| *tag).collect()
+        // A node that sees nobody is cut off itself.
+        let sees_others = other_holders(view, own).next().is_some();
+        lost.filter(|_| sees_others).map(|(tag, _)| *tag).collect()
     }
 }
 
-impl Progress {
-    fn lost_nodes(&mut self, view: &View, now: Instant) -> BTreeSet<NodeTag> {
-        let mut lost = self.leaving.lost(view, now);
-        // A node that sees nobody is cut off itself.
-        lost.retain(|_| !self.with_copies.is_empty());
-        lost
-    }
+/// The other members that hold data and are up.
+fn other_holders(view: &View, own: NodeTag) -> impl Iterator<Item = NodeTag> {
+    holders(view).filter(move |member| *member != own && view.is_reachable(*member))
+}
 
+impl Progress {
     /// All nodes that may have to be copied from.
     fn sources(&self) -> BTreeSet<NodeTag> {
         let others = self.homes.values().flat_map(|copying| &copying.others);
@@ -390,17 +391,14 @@ impl SyncTask {
             view.collects(self.node.self_tag) && !self.replica.has_collected(view.version());
         progress.collected = collects.then_some(collected);
         progress.proven.retain(|_| is_same);
-        let members = view.members().iter();
-        let with_copies = members.filter(|member| {
-            member.reachable && member.tag != self.node.self_tag && view.homes_held(member.tag) > 0
-        });
-        progress.with_copies = with_copies.map(|member| member.tag).collect();
+        progress.with_copies = other_holders(view, self.node.self_tag).collect();
         let with_data = view
             .members()
             .iter()
             .filter(|member| member.role == Role::Member);
         let is_agreed = view.epoch() > Some(1) || (view.epoch().is_some() && with_data.count() > 1);
-        let lost_nodes = progress.lost_nodes(view, self.node.env.clock.monotonic());
+        let now = self.node.env.clock.monotonic();
+        let lost_nodes = progress.leaving.lost(view, self.node.self_tag, now);
         progress.has_sealed = self.replica.seals.count() > 0;
         let followed = progress.followed.replace(view.clone());
         for partition in view.params().partitions.all() {

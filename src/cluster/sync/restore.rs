@@ -73,7 +73,7 @@ impl Restorer {
         let mut has_warned = false;
         loop {
             let view = Arc::clone(&views.borrow_and_update());
-            let lost = leaving.lost(&view, clock.monotonic());
+            let lost = leaving.lost(&view, self.node.self_tag, clock.monotonic());
             Box::pin(self.consult_members(&view, &lost)).await;
             let has_resumed = self.restart.has_resumed();
             let all = view.params().partitions.all();

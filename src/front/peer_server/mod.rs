@@ -46,7 +46,8 @@ use quorate_core::model::cache_line::PREFETCH_KEYS;
 use quorate_core::model::{MemoryShare, Millis, NodeTag};
 use quorate_core::wire::{
     Answer, FrameError, FrameReader, LeaseMarks, OlderClient, Operation, OperationClass,
-    RESPONSE_VALUES_BYTES_MAX, RequestHeader, ResponseFrame, ResponseHeader, call, encode,
+    OperationRole, RESPONSE_VALUES_BYTES_MAX, RequestHeader, ResponseFrame, ResponseHeader, call,
+    encode,
 };
 use quorate_env::{ByteSemaphore, Now, Tasks};
 use quorate_net::{LateResponse, PeerService};
@@ -115,6 +116,28 @@ impl PeerServer {
 
     /// Serves a frame, up to an operation that its sender may not use. The response is appended to `out`, or comes later.
     fn serve_frame(
+        &self,
+        requester: Requester,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
+        let start = out.len();
+        let late = self.serve_with_marks(requester, frame, out)?;
+        let replica = &self.service.replica;
+        if !replica.is_log_behind() || !has_writes(frame) {
+            return Ok(late);
+        }
+        // Only the acknowledgements wait, so one slow disk holds up no majority.
+        let caught_up = replica.await_log(frame.len());
+        let response = late.unwrap_or_else(|| Box::pin(std::future::ready(out.split_off(start))));
+        Ok(Some(Box::pin(async move {
+            let response = response.await;
+            caught_up.await;
+            response
+        })))
+    }
+
+    fn serve_with_marks(
         &self,
         requester: Requester,
         frame: &Bytes,
@@ -330,6 +353,22 @@ fn first_operation(frame: &Bytes) -> Option<Operation<'_>> {
     let mut operations = FrameReader::new(frame);
     operations.read_request().ok()?;
     operations.read().ok()
+}
+
+/// Whether a frame writes records of this node.
+fn has_writes(frame: &Bytes) -> bool {
+    let mut operations = FrameReader::new(frame);
+    let count = operations
+        .read_request()
+        .map_or_default(|request| request.count);
+    (0..count)
+        .map_while(|_| operations.read().ok())
+        .any(|operation: Operation<'_>| {
+            matches!(
+                operation.class().role,
+                OperationRole::Write | OperationRole::Vote(_)
+            ) && !matches!(operation, Operation::Prepare(_))
+        })
 }
 
 /// Operations that are decoded, and are served next.

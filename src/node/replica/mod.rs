@@ -1,5 +1,6 @@
 //! This node as a replica: its own copies of records, for its own requests and those of peers.
 
+mod backlog;
 mod flushes;
 pub(crate) mod holds;
 mod late_writes;
@@ -241,12 +242,6 @@ impl Replica {
     #[must_use]
     pub fn summary(&self, key: HashedKey<'_>) -> Option<Summary> {
         self.store.usage(key).map(|usage| usage.summary)
-    }
-
-    /// Whether the disk refuses the write log.
-    #[must_use]
-    pub fn cannot_save(&self) -> bool {
-        self.store.unsaved.is_failing()
     }
 
     /// The records.

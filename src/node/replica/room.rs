@@ -658,10 +658,10 @@ impl Replica {
                 .has_room(self.store.bytes().saturating_add(growth as u64))
     }
 
-    /// Whether a write is slowed: see [`MemoryLimit::slows`]. So it is while the write log is behind.
+    /// Whether a write is slowed: see [`MemoryLimit::slows`].
     #[must_use]
     pub(crate) fn slows(&self, growth: usize) -> bool {
-        self.memory.slows(self.store.bytes(), growth as u64) || self.store.unsaved.is_behind()
+        self.memory.slows(self.store.bytes(), growth as u64)
     }
 
     /// The rows about memory in `/metrics`.

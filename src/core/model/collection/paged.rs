@@ -64,6 +64,12 @@ impl PagedString {
         self.len == 0
     }
 
+    /// Whether a part was overwritten or appended.
+    #[must_use]
+    pub const fn is_changed(&self) -> bool {
+        self.pages.is_some()
+    }
+
     /// One byte; 0 beyond the end.
     #[must_use]
     pub fn byte(&self, at: usize) -> u8 {

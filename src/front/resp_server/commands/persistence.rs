@@ -64,6 +64,7 @@ pub(super) fn section(shared: &Shared, text: &mut String) {
     let word = |is_failing| if is_failing { "err" } else { "ok" };
     let compacted = word(status.has_failed_image);
     let written = word(status.error.is_some());
+    let has_kept_keys = shared.facts.restart().log.is_for_clients();
     let base = status.image_bytes.unwrap_or_default();
     let fields: [(&str, &dyn std::fmt::Display); _] = [
         ("loading", &u8::from(shared.facts.local().is_starting)),
@@ -71,7 +72,10 @@ pub(super) fn section(shared: &Shared, text: &mut String) {
         ("rdb_bgsave_in_progress", &is_compacting),
         ("rdb_last_save_time", &last_save(shared)),
         ("rdb_last_bgsave_status", &compacted),
-        ("aof_enabled", &u8::from(is_logging(shared))),
+        (
+            "aof_enabled",
+            &u8::from(is_logging(shared) && has_kept_keys),
+        ),
         ("aof_rewrite_in_progress", &is_compacting),
         ("aof_last_bgrewrite_status", &compacted),
         ("aof_last_write_status", &written),

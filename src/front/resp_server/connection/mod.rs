@@ -414,7 +414,11 @@ impl<'a> Connection<'a> {
     }
 
     /// Runs all complete commands of the input.
-    #[expect(clippy::too_many_lines, reason = "one loop over what the parser finds")]
+    #[expect(
+        clippy::too_many_lines,
+        clippy::cognitive_complexity,
+        reason = "one loop over what the parser finds"
+    )]
     async fn process(&mut self) -> Next {
         let Self {
             shared,
@@ -430,6 +434,9 @@ impl<'a> Connection<'a> {
         let mut has_logged_in_or_out = false;
         let mut has_taken_large = false;
         let mut after_input = Next::Go;
+        // With a larger quorum, the acknowledgements of the other homes wait.
+        let node = shared.coordinator.node();
+        let mut sole_log = node.replica().filter(|_| node.quorum.w() == 1);
         executor.prefetched.begin();
         while next == Next::Go && executor.output.closed().is_none() {
             executor.prefetch(&input[at..]);
@@ -463,6 +470,14 @@ impl<'a> Connection<'a> {
                             && !Box::pin(executor.until_unpaused(command)).await
                         {
                             break;
+                        }
+                        if let Some(replica) = sole_log.take_if(|replica| {
+                            replica.is_log_behind()
+                                && command
+                                    .as_ref()
+                                    .is_ok_and(|command| executor.is_write(command))
+                        }) {
+                            Box::pin(executor.await_log(replica, input.len().max(consumed))).await;
                         }
                         let request = Received {
                             args,

@@ -150,11 +150,11 @@ impl Executor<'_> {
         Self: 'a,
     {
         let shared = self.shared;
-        let keys = self
-            .written
-            .keys()
-            .map(bytes::Bytes::copy_from_slice)
-            .collect();
+        let mut keys = Vec::from_iter(self.written.keys().map(bytes::Bytes::copy_from_slice));
+        if keys.is_empty() || self.written.has_more {
+            // It stands for the keys that are not known.
+            keys.push(self.session.database().key(b"").into_owned().into());
+        }
         let mut copies = SavedCopies::new(keys, self.acknowledged_copies());
         PopProgress::Waiting(BlockedWait::Other(Awaited(Box::pin(async move {
             loop {

@@ -56,6 +56,7 @@ use quorate_core::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Rece
 use quorate_env::Now;
 use quorate_node::coordinator::Local;
 use quorate_node::fill::CheckedTags;
+use quorate_node::replica::Replica;
 use quorate_node::ring_wide::key_usage;
 use quorate_node::state::pubsub::{Delivery, KeyEvent};
 
@@ -701,6 +702,13 @@ impl Executor<'_> {
             self.begin();
         }
         self.output.closed().is_none()
+    }
+
+    /// Lets writes of this size wait for the log.
+    pub(super) async fn await_log(&mut self, replica: &Replica, bytes: usize) {
+        self.flush().await;
+        replica.await_log(bytes).await;
+        self.begin();
     }
 
     /// Whether a command may write now. One that is only queued does not.
