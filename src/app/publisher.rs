@@ -12,7 +12,7 @@ use super::versions::PeerVersions;
 use quorate_cluster::membership::Load;
 use quorate_cluster::status::{Mismatch, NodeStatus};
 use quorate_core::model::{NodeId, lock};
-use quorate_core::ring::Role;
+use quorate_core::ring::{Member, MemberState, Role};
 use quorate_env::until_tick;
 use quorate_node::state::handoff::Owed;
 use quorate_node::state::pubsub::KeyEvent;
@@ -80,16 +80,16 @@ pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) 
             has_changed
         });
         tokio::select! {
-                    biased;
-                    // Readers must soon know which home nodes miss writes.
-                    () = status.handoff.changed() => {}
-                    // A node that has joined or restarted may have another version.
-                    Ok(()) = ring.changed() => {}
-                    () = policy_changed => {}
-        () = status.restart.log.until_failing(!is_failing) => {}
-                    () = status.replica.survey.addresses_changed.notified() => {}
-                    () = publish_until_news(&status, changes.as_ref()) => {}
-                }
+            biased;
+            // Readers must soon know which home nodes miss writes.
+            () = status.handoff.changed() => {}
+            // A node that has joined or restarted may have another version.
+            Ok(()) = ring.changed() => {}
+            () = policy_changed => {}
+            () = status.restart.log.until_failing(!is_failing) => {}
+            () = status.replica.survey.addresses_changed.notified() => {}
+            () = publish_until_news(&status, changes.as_ref()) => {}
+        }
     }
 }
 
@@ -172,7 +172,19 @@ fn owed_by(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) -> Owed {
         held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
         sloppy.extend(load.has_sloppy.then(|| id.tag()));
     }
-    Owed::new(held).with_sloppy(sloppy)
+    // A member that is down may have hints of any age, and a log that fails lacks the latest deletes.
+    let is_away = |member: &Member| {
+        member.role == Role::Member && member.state != MemberState::Left && !member.reachable
+    };
+    let has_unknown_copies = status.store.unsaved.logs_clients()
+        && (status.coordinator.view().members().iter().any(is_away)
+            || status.replica.cannot_save()
+            || loads.iter().any(|(id, load)| {
+                load.details.cannot_save && status.coordinator.view().is_reachable(id.tag())
+            }));
+    Owed::new(held)
+        .with_sloppy(sloppy)
+        .with_unknown_copies(has_unknown_copies)
 }
 
 fn publish_load(status: &NodeStatus) {

@@ -95,13 +95,10 @@ impl AntiEntropy {
             let agrees = |state: &Option<HomeState>| {
                 state.is_some_and(|state| state.held.is_none_or(|held| held == stamp))
             };
-            let is_owed = |home: &_| {
-                !owed.stand_ins(*home).is_empty()
-                    || !self.parts.owed.borrow().stand_ins(*home).is_empty()
-            };
             if is_stable
                 && of.states.iter().all(agrees)
-                && !of.homes.iter().any(is_owed)
+                && !owed.bars_purges(of.homes)
+                && !self.parts.owed.borrow().bars_purges(of.homes)
                 && self.parts.store.purge_key(of.key, stamp)
             {
                 self.stats.purged.fetch_add(1, Ordering::Relaxed);

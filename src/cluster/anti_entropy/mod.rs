@@ -437,11 +437,9 @@ impl AntiEntropy {
         {
             let agreement = lock(&self.agreement);
             for partition in view.params().partitions.all() {
-                let is_owed = |home: &NodeTag| !owed.stand_ins(*home).is_empty();
                 if store.has_aged(partition)
                     && agreement.is_unanimous(*self_tag, partition, view)
-                    // A hint that is replayed later may be older than the tombstone.
-                    && !view.homes(partition).iter().any(is_owed)
+                    && !owed.bars_purges(view.homes(partition))
                 {
                     groups
                         .entry(Store::group(partition))

@@ -505,8 +505,8 @@ impl HintQueues {
         gone
     }
 
-    /// Removes the hints that are obsolete or too old at `now`.
-    pub fn expire(&mut self, now: Millis) -> Ended {
+    /// Removes the hints that are obsolete or too old at `now`. `is_spared` tells the keys whose hints may be older.
+    pub fn expire(&mut self, now: Millis, is_spared: impl Fn(&[u8]) -> bool) -> Ended {
         let window = u64::try_from(self.limits.window.as_millis()).unwrap_or(u64::MAX);
         let since_min = Millis(now.0.saturating_sub(window));
         // Other hints are needed more: without them writes fail.
@@ -514,7 +514,7 @@ impl HintQueues {
         let mut ended = Ended::default();
         for (&home, queue) in &self.homes {
             for (key, hint) in queue.iter() {
-                let is_too_old = hint.since < since_min;
+                let is_too_old = hint.since < since_min && !is_spared(key);
                 ended.too_old += u64::from(is_too_old);
                 let is_shorter = || hint.missed.has_ended() || hint.missed.ended(now).is_some();
                 if is_too_old || hint.missed.is_over(now) || (is_crowded && is_shorter()) {

@@ -90,13 +90,13 @@ fn an_expired_value_that_hides_another_leaves_a_tombstone() {
         record.covers = covers;
         queues.keep(HOME, key, (&record).into(), Millis(5));
     }
-    assert_eq!(queues.expire(Millis(49)).hints.len(), 0);
-    assert_eq!(queues.expire(Millis(50)).hints.len(), 1);
+    assert_eq!(queues.expire(Millis(49), |_| false).hints.len(), 0);
+    assert_eq!(queues.expire(Millis(50), |_| false).hints.len(), 1);
     let left = queues.oldest(HOME, 10_000);
     assert_eq!(left.len(), 1);
     let write = left[0].1.write().unwrap();
     assert!(!write.is_value() && write.version == version(5));
-    assert_eq!(queues.expire(Millis(51)).hints.len(), 0);
+    assert_eq!(queues.expire(Millis(51), |_| false).hints.len(), 0);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn expired_and_too_old_hints_are_dropped() {
     let ends = Record::value(version(2), Some(Millis(12_000)), Bytes::new());
     queues.keep(HOME, b"ends", (&ends).into(), Millis(9_000));
     keep(&mut queues, "stays", 9_500);
-    let Ended { hints, too_old } = queues.expire(Millis(12_000));
+    let Ended { hints, too_old } = queues.expire(Millis(12_000), |_| false);
     let keys: Vec<_> = hints.iter().map(|(_, key)| &key[..]).collect();
     assert_eq!((keys, too_old), (vec![&b"old"[..], b"ends"], 1));
     assert_eq!(queues.count(), 1);

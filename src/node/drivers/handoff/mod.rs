@@ -27,7 +27,7 @@ use tracing::{debug, info};
 use crate::context::NodeContext;
 use crate::service::{CallerRing, Context, ReplicaService};
 use crate::state::handoff::Handoff;
-use quorate_core::model::{Backoff, Millis, NodeTag, PartitionId, RecordRef, Stamp};
+use quorate_core::model::{Backoff, Millis, NodeTag, PartitionId, RecordRef, Stamp, lock};
 use quorate_core::ring::{Member, MemberState, Phase, View};
 use quorate_core::wire::{Answer, FrameError, Operation, Refusal, call, to_wire};
 use quorate_net::{CallError, FrameContext, Lane, Operations, Response};
@@ -86,7 +86,11 @@ impl Replay {
             let mut generation = 0;
             loop {
                 let now = self.node.env.clock.monotonic();
-                if now >= expire_at {
+                let view = Arc::clone(&self.node.view.borrow());
+                // Purges have not waited for a node that was removed.
+                let was_removed =
+                    self.is_outside(&view) && lock(&self.handoff.spared_until).take().is_some();
+                if now >= expire_at || was_removed {
                     let wall = self.node.env.clock.wall();
                     self.handoff
                         .expire(self.handoff.replica.clock.read(wall).millis());
@@ -98,7 +102,6 @@ impl Replay {
                     generation = health.generation;
                     self.handoff.rewrite();
                 }
-                let view = Arc::clone(&self.node.view.borrow());
                 for home in self.due(&view, now) {
                     let this = self.clone();
                     self.node
@@ -114,6 +117,13 @@ impl Replay {
                 }
             }
         })
+    }
+
+    /// Whether this node is no member of a decided ring, or only about to become one.
+    fn is_outside(&self, view: &View) -> bool {
+        let own = view.member(self.node.self_tag);
+        view.epoch().is_some()
+            && own.is_none_or(|own| matches!(own.state, MemberState::Joining | MemberState::Left))
     }
 
     /// The homes to which a replay begins now. They are marked as running.

@@ -138,7 +138,8 @@ impl Replay {
         let node = &self.node;
         let record = hint.missed.write()?;
         let now = node.clock.read(node.env.clock.wall()).millis();
-        let is_valid = now <= hint.since.saturating_add(self.handoff.config.limits.window);
+        let is_valid = now <= hint.since.saturating_add(self.handoff.config.limits.window)
+            || self.handoff.is_spared(key);
         (is_valid && !view.waits_for_ring() && node.presence(key, false).has_voters()).then(|| {
             Due {
                 key,

@@ -78,6 +78,8 @@ pub struct Handoff {
     pub(crate) pace: Pace,
     pub(crate) stats: HandoffStats,
     hint_floor: floor::HintFloor,
+    /// See [`Self::is_spared`]. `None`: no hint is.
+    pub(crate) spared_until: Mutex<Option<Instant>>,
     pub(crate) sloppy: SloppyReplay,
 }
 
@@ -145,6 +147,7 @@ impl Handoff {
         journal.limit_memory(replica.memory());
         let handoff = Arc::new(Self {
             pace: Pace::new(config.replay_bytes_per_s),
+            spared_until: Mutex::new(Some(clock.monotonic() + config.limits.window)),
             config,
             clock,
             replica,
@@ -467,10 +470,18 @@ impl Handoff {
         keys.len() as u64
     }
 
+    /// Whether the hints of a key stay however old they are. Downtime does not age those of kept keys: the homes purge no
+    /// tombstone while a member is down.
+    pub(crate) fn is_spared(&self, key: &[u8]) -> bool {
+        lock(&self.spared_until).is_some_and(|until| self.clock.monotonic() < until)
+            && self.replica.store.unsaved.is_on()
+            && self.replica.never_evicts(key)
+    }
+
     /// Drops hints that have expired or are too old at `now`.
     pub(crate) fn expire(&self, now: Millis) {
         let order = lock(&self.order);
-        let Ended { hints, too_old } = self.queues().expire(now);
+        let Ended { hints, too_old } = self.queues().expire(now, |key| self.is_spared(key));
         let erased: Vec<_> = hints.iter().map(|(home, key)| (*home, &key[..])).collect();
         self.erase(&erased);
         drop(order);

@@ -9,6 +9,7 @@ use quorate_core::model::NodeTag;
 pub struct Owed {
     stand_ins: BTreeMap<NodeTag, Vec<NodeTag>>,
     sloppy: Vec<NodeTag>,
+    has_unknown_copies: bool,
 }
 
 impl Owed {
@@ -21,7 +22,7 @@ impl Owed {
         }
         Self {
             stand_ins: owed,
-            sloppy: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -37,6 +38,19 @@ impl Owed {
     #[must_use]
     pub fn sloppy(&self) -> &[NodeTag] {
         &self.sloppy
+    }
+
+    /// Sets whether the disk of some member may hold records that are older than those of the homes.
+    #[must_use]
+    pub const fn with_unknown_copies(mut self, has_unknown_copies: bool) -> Self {
+        self.has_unknown_copies = has_unknown_copies;
+        self
+    }
+
+    /// Whether an old record may still reach one of these homes, so that they need their tombstones.
+    #[must_use]
+    pub fn bars_purges(&self, homes: &[NodeTag]) -> bool {
+        self.has_unknown_copies || homes.iter().any(|home| self.stand_ins.contains_key(home))
     }
 
     /// What [`Owed::new`] takes.
