@@ -78,6 +78,13 @@ impl Peer {
         self.connection == ConnectionState::Open
     }
 
+    /// Whether the peer cannot follow a change of the ring, because its disk takes no writes.
+    pub(super) fn cannot_store(&self) -> bool {
+        self.load
+            .as_ref()
+            .is_some_and(|load| load.details.cannot_store)
+    }
+
     /// Whether the connection to the peer was lost a moment ago. The peer stays reachable while it reconnects.
     pub(super) fn was_lost_lately(&self, now: Instant) -> bool {
         let ConnectionState::LostAt(lost) = self.connection else {

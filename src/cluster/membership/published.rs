@@ -316,6 +316,7 @@ impl Load {
             || self.details.is_nearly_full != other.details.is_nearly_full
             || self.details.is_full != other.details.is_full
             || self.details.cannot_save != other.details.cannot_save
+            || self.details.cannot_store != other.details.cannot_store
             || self.details.cache_rules != other.details.cache_rules
             || self.details.overrides != other.details.overrides
             || self.details.addresses != other.details.addresses

@@ -193,12 +193,13 @@ impl RingChanges {
         let loads = self.directory.loads();
         let reachable = nodes.iter().filter(|node| node.is_reachable);
         let mut published = reachable.filter_map(|node| loads.get(&node.entry.id));
-        published.all(|load| load.ring == record.epoch && load.new_disk.is_none())
-            && self
-                .proposing
-                .keeper
-                .record()
-                .is_some_and(|own| own.epoch == record.epoch)
+        published.all(|load| {
+            load.ring == record.epoch && load.new_disk.is_none() && !load.details.cannot_save
+        }) && self
+            .proposing
+            .keeper
+            .record()
+            .is_some_and(|own| own.epoch == record.epoch)
             && self.directory.candidates() == nodes
             && self.undecided(record).is_none()
             && self.wanted_policy(&record.members) != Some(record.losses.is_none())
@@ -241,6 +242,9 @@ impl RingChanges {
         }
         seen.note(&nodes, record.as_deref(), self.now());
         if let Some(record) = &record {
+            let mut loads = self.directory.loads();
+            loads.retain(|id, load| load.details.cannot_save && record.member(id).is_some());
+            seen.note_unsaved(&Vec::from_iter(loads.into_keys()), self.now());
             for id in seen.note_restarts(&nodes, record, self.now()) {
                 warn!(node = %id, "a joining node restarts again and again, so its join is given up for now: see its log");
             }
@@ -508,7 +512,7 @@ impl RingChanges {
 
     /// Removes members that could not be reached for too long. They leave with the next change.
     fn remove_lost(&self, record: &RingRecord, view: &View, nodes: &[Candidate], seen: &Seen) {
-        // Tombstones stay while a member is down, and would cause OOM.
+        // Tombstones stay while a member is down or cannot save, and would cause OOM.
         let is_crowded = self.service.replica.is_crowded_by_tombstones();
         let limits = self
             .remove_after
@@ -527,13 +531,27 @@ impl RingChanges {
                 self.directory.set_wanted(&entry.id, Wanted::Lost);
             }
         }
+        let desk = RingDesk {
+            own: &self.self_id,
+            quorum: self.quorum,
+            view,
+            directory: &*self.directory,
+        };
+        let stays = |id: &NodeId| {
+            nodes
+                .iter()
+                .any(|node| node.entry.id == *id && node.entry.state != MemberState::Left)
+        };
+        if let Some(id) = seen
+            .unsaved(self.now(), CROWDED_REMOVE_AFTER)
+            .filter(|id| is_crowded && stays(id))
+            && desk
+                .submit(&RingRequest::Leave(Some(id.to_string())))
+                .is_ok()
+        {
+            warn!(node = %id, "a node that cannot save will leave the ring (tombstones fill the memory)");
+        }
         for id in seen.lost(record, nodes, self.now(), remove_after) {
-            let desk = RingDesk {
-                own: &self.self_id,
-                quorum: self.quorum,
-                view,
-                directory: &*self.directory,
-            };
             match desk.submit(&RingRequest::Remove(id.to_string())) {
                 Ok(()) => {
                     self.directory.set_wanted(id, Wanted::Lost);

@@ -30,6 +30,8 @@ pub(super) struct Seen {
     left: usize,
     /// Since when members have been unreachable.
     unreachable_since: BTreeMap<NodeId, Instant>,
+    /// The only member that cannot save, and since when that has been so.
+    unsaved: Option<(NodeId, Instant)>,
     /// The nodes that have replied that they are complete, and in which epoch; and when the last one was added.
     complete: BTreeSet<(NodeTag, u64)>,
     complete_since: Option<Instant>,
@@ -89,6 +91,20 @@ impl Seen {
         let since = |id: &NodeId| self.unreachable_since.get(id).copied().unwrap_or(now);
         let unreachable = all.filter(|id| !reachable.contains(id));
         self.unreachable_since = unreachable.map(|id| (id.clone(), since(id))).collect();
+    }
+
+    /// Notes which members cannot save. Several would have a common cause, which their removal does not mend.
+    pub(super) fn note_unsaved(&mut self, members: &[NodeId], now: Instant) {
+        let known = self.unsaved.take().filter(|(id, _)| members.contains(id));
+        if let [only] = members {
+            self.unsaved = known.or_else(|| Some((only.clone(), now)));
+        }
+    }
+
+    /// The member that has been the only one that cannot save, for so long.
+    pub(super) fn unsaved(&self, now: Instant, min: Duration) -> Option<&NodeId> {
+        let (id, since) = self.unsaved.as_ref()?;
+        (now >= *since + min).then_some(id)
     }
 
     /// Counts the restarts of nodes that join. Returns those that have just restarted once too often.

@@ -455,8 +455,14 @@ impl Roster {
             todo.of_other_rings
                 .extend(is_of_other_ring.then(|| id.tag()));
             let is_presumed_live = is_early && (self.ring.is_empty() || self.ring.contains(id));
+            let is_to_leave = self
+                .table
+                .get(id)
+                .is_some_and(|entry| entry.state == MemberState::Left);
             peer.reachable = (peer.live || is_presumed_live)
                 && !is_of_other_ring
+                // Its leave would wait for ever.
+                && !(is_to_leave && peer.cannot_store())
                 && !peer.is_stopping()
                 && (peer.is_connected() || peer.was_lost_lately(now));
             let is_member = self.table.get(id).is_some();

@@ -47,7 +47,8 @@ impl Doctor {
                 .is_some_and(|load| load.details.cannot_store)
             {
                 let found = format!("{} cannot write to its disk (data_dir)", member.id);
-                let advice = format!("run `quorate doctor` there, or stop and remove it; {EFFECT}");
+                let advice =
+                    format!("run `quorate doctor` there, or let it leave the ring; {EFFECT}");
                 findings.push(Finding::problem(CHECK, found, advice));
             }
         }
