@@ -2,7 +2,7 @@
 
 use redis::{Commands, Connection};
 use support::transfer::run;
-use support::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, eventually};
+use support::{Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, eventually, http_get};
 
 /// Regression test: a list, a stream, sessions and a set of tags were evicted, without an error.
 #[test]
@@ -15,6 +15,13 @@ fn by_default_a_full_ring_refuses_writes_and_says_so() {
     eventually("every node knows", PATIENCE, || {
         (0..3).all(|node| cluster.doctor(node).0.contains("kept keys"))
     });
+    for node in &cluster.nodes {
+        let verdict = http_get(&node.http, "/").unwrap();
+        assert!(
+            verdict.contains("Full: writes are refused") && !verdict.contains("Healthy"),
+            "{verdict}"
+        );
+    }
     assert!(cluster.metric(0, "quorate_kept_memory_percent") >= Some(80));
 }
 

@@ -287,6 +287,12 @@ pub(crate) enum Breakage {
     LostLedgerIsEmpty,
     /// A read returns the value behind the first lock that it finds.
     ReadBehindFirstLock,
+    /// A majority of trailing logs restores a partition.
+    MajorityOfLogs,
+    /// The logs are merged whole after a crash of all members.
+    LogsUncut,
+    /// A home votes for the purge of a tombstone that is not in its log.
+    PurgeUnsaved,
     /// Messages are taken apart and rebuilt as for any breakage, but unchanged. This one must not be noticed.
     Nothing,
 }
@@ -371,6 +377,10 @@ impl Breakage {
         Self::LostLedgerIsEmpty,
         Self::ReadBehindFirstLock,
     ];
+
+    /// Breakages of the write log, which are patches too.
+    pub(crate) const OF_LOGS: [Self; 3] =
+        [Self::MajorityOfLogs, Self::LogsUncut, Self::PurgeUnsaved];
 
     /// Breakages of standing grants.
     pub(crate) const OF_STANDING: [Self; 16] = [

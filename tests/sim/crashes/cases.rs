@@ -9,13 +9,13 @@ use crate::bystanders::with_ring;
 use crate::cluster::Memory;
 use crate::deployed::{Deployed, SECOND};
 
-fn crash(ring: &Deployed, nodes: impl IntoIterator<Item = usize>) {
+pub(super) fn crash(ring: &Deployed, nodes: impl IntoIterator<Item = usize>) {
     nodes
         .into_iter()
         .for_each(|node| ring.cluster_mut().crash(node));
 }
 
-async fn start(ring: &Deployed, nodes: impl IntoIterator<Item = usize>) {
+pub(super) async fn start(ring: &Deployed, nodes: impl IntoIterator<Item = usize>) {
     nodes
         .into_iter()
         .for_each(|node| ring.cluster_mut().start_node(node, &Memory::Kept));
@@ -193,6 +193,56 @@ fn a_single_node_keeps_its_keys_if_its_clock_is_behind_at_a_start() {
     });
 }
 
+/// Regression test: a single node logged the whole list for each frame.
+#[test]
+fn a_single_node_logs_only_the_changes_of_large_values() {
+    with_ring(0, 1, LOGGED, async |ring| {
+        ring.lose_proxies().await;
+        ring.cluster()
+            .status(0)
+            .unwrap()
+            .restart
+            .log
+            .compact_from(u64::MAX);
+        let element = "e".repeat(1_000);
+        ring.must(
+            0,
+            &format!(
+                "RPUSH list{};SETRANGE text 500000 end",
+                format!(" {element}").repeat(500)
+            ),
+        )
+        .await;
+        sleep(SECOND).await;
+        let bytes = || {
+            files(&ring, 0)
+                .iter()
+                .map(|(_, content)| content.len())
+                .sum::<usize>()
+        };
+        let before = bytes();
+        for step in 0..100 {
+            // The last change of the list finds nothing to change.
+            ring.must(
+                0,
+                &format!(
+                    "RPUSH list {step};LPOP list;LINSERT list BEFORE none x;APPEND text {step}"
+                ),
+            )
+            .await;
+            ring.must(0, "LTRIM list 0 -1").await;
+            sleep(SECOND / 30).await;
+        }
+        sleep(SECOND).await;
+        assert!(bytes() - before < 200_000, "{} bytes", bytes() - before);
+        let reads = "LRANGE list 399 -1;LLEN list;GETRANGE text 500000 -1";
+        let held = ring.exchange(0, reads).await.unwrap();
+        crash(&ring, [0]);
+        start(&ring, [0]).await;
+        assert_eq!(ring.exchange(0, reads).await.unwrap(), held);
+    });
+}
+
 #[test]
 fn a_damaged_log_is_reported_and_kept() {
     for is_header in [true, false] {
@@ -247,13 +297,22 @@ fn an_idle_node_writes_nothing_and_deleted_values_leave_its_disk() {
 
 #[test]
 fn a_member_that_is_down_is_removed_before_tombstones_fill_the_memory() {
+    is_removed_for_tombstones(|ring| crash(ring, [3]));
+}
+
+#[test]
+fn a_member_that_cannot_save_leaves_before_tombstones_fill_the_memory() {
+    is_removed_for_tombstones(|ring| ring.cluster().nodes[3].disk.set_failing(true));
+}
+
+fn is_removed_for_tombstones(fail: fn(&Deployed)) {
     with_ring(
         0,
         4,
         &["persist=log", "cache=none", "keyspace_evict="],
-        async |ring| {
+        async move |ring| {
             ring.cluster_mut().limit_memory(3 << 19);
-            crash(&ring, [3]);
+            fail(&ring);
             sleep(70 * SECOND).await;
             let name = "k".repeat(500);
             for key in 0..5_000 {

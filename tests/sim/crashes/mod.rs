@@ -1,9 +1,11 @@
 //! Members with write logs crash or stop: any of them, at any point of their work, and again while they recover.
 
+mod backups;
 mod cases;
+mod downtime;
 mod work;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use tokio::time::sleep;
 
 use self::work::Work;
@@ -14,18 +16,22 @@ use crate::seeds::{Family, series};
 
 const LOGGED: &[&str] = &["persist=log", "cache=none"];
 
-/// Returns how many requests were acknowledged.
-pub(crate) fn run(seed: u64) -> Result<u64, String> {
+/// Returns how many requests were acknowledged, and how many backups were checked.
+pub(crate) fn run(seed: u64) -> Result<(u64, u64), String> {
     run_seed_with(seed, async move || {
         let members = [3, 5, 3, 1, 4, 5][usize::try_from(seed % 6).unwrap()];
         let ring = Box::pin(Deployed::start(seed, members, None, LOGGED)).await;
         let work = Box::pin(Work::begin(&ring, seed)).await;
-        for number in 0..ROUNDS {
+        for node in ring.cluster().nodes.iter().filter(|_| seed % 4 == 1) {
+            node.clock
+                .set_offset(i64::try_from(work.below(SKEW_MS_MAX)).unwrap());
+        }
+        for number in 0..crate::variable("QUORATE_SIM_ROUNDS").unwrap_or(ROUNDS) {
             let round = Round::choose(&ring, &work, number);
             let ran = Box::pin(round.run(&ring, &work)).await;
             ran.map_err(|why| format!("{why}; round {number}: {round:?}"))?;
         }
-        Ok(work.acknowledged.get())
+        Ok((work.acknowledged.get(), work.backups.get()))
     })
 }
 
@@ -46,9 +52,24 @@ enum Trouble {
     Disk(usize),
     /// This member is cut off from the others.
     Split(usize),
-    /// Long enough for purges.
+    /// The disk of the first member fails, and the second is cut off.
+    Both(usize, usize),
+    /// Long enough for the purges of earlier rounds.
     Long,
+    /// The clients end a minute before the crash, so that their tombstones are purged. The disk of this member fails meanwhile.
+    Purge(Option<usize>),
     Join,
+}
+
+impl Trouble {
+    /// The member whose disk fails.
+    const fn failing(self) -> Option<usize> {
+        match self {
+            Self::Disk(member) | Self::Both(member, _) => Some(member),
+            Self::Purge(member) => member,
+            Self::None | Self::Split(_) | Self::Long | Self::Join => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,14 +80,16 @@ enum Recovery {
 }
 
 impl Round {
-    fn choose(ring: &Deployed, work: &Work<'_>, number: usize) -> Self {
+    fn choose(ring: &Deployed, work: &Work<'_>, number: u64) -> Self {
         let has_joined = !ring.cluster().nodes[ring.spare].is_dead;
         let any = work.below(ring.members.len());
-        let before = match work.below(8) {
+        let before = match work.below(10) {
             0 if ring.members.len() > 1 => Trouble::Disk(any),
             1 => Trouble::Split(any),
             2 => Trouble::Long,
             3 if !has_joined && number > 0 && ring.members.len() > 1 => Trouble::Join,
+            4 if ring.members.len() > 1 => Trouble::Both(any, (any + 1) % ring.members.len()),
+            5 => Trouble::Purge((ring.members.len() > 1 && work.below(2) == 0).then_some(any)),
             _ => Trouble::None,
         };
         let spare = (has_joined || before == Trouble::Join).then_some(ring.spare);
@@ -81,7 +104,7 @@ impl Round {
             down: Vec::from_iter(
                 members
                     .into_iter()
-                    .map(|member| (member, kind == 2 && before != Trouble::Disk(member))),
+                    .map(|member| (member, kind == 2 && before.failing() != Some(member))),
             ),
             has_proxies: work.below(2) == 0,
             before,
@@ -104,6 +127,9 @@ impl Round {
                 2_500
             })
             .await;
+            if matches!(self.before, Trouble::Purge(_)) {
+                Box::pin(let_purge(ring, work)).await;
+            }
             let down_at = now();
             self.go_down(ring);
             work.is_running.set(false);
@@ -120,7 +146,10 @@ impl Round {
             let is_cut = self.is_all && !ring.cluster().has_previous_release;
             Ok::<_, String>((kept_until, is_cut || crashed <= 1))
         };
-        let (kept_until, is_whole) = Box::pin(join(work.run(), faults)).await.1?;
+        let ((), backup, faults) =
+            Box::pin(join3(work.run(), backups::check_one(ring, work), faults)).await;
+        backup?;
+        let (kept_until, is_whole) = faults?;
         ring.settle().await?;
         Box::pin(work.check(kept_until, is_whole)).await?;
         sleep(2 * SECOND).await;
@@ -129,9 +158,11 @@ impl Round {
 
     fn set_trouble(&self, ring: &Deployed, is_on: bool) {
         let mut cluster = ring.cluster_mut();
+        if let Some(member) = self.before.failing() {
+            cluster.nodes[member].disk.set_failing(is_on);
+        }
         match self.before {
-            Trouble::Disk(member) => cluster.nodes[member].disk.set_failing(is_on),
-            Trouble::Split(member) => {
+            Trouble::Split(member) | Trouble::Both(_, member) => {
                 for other in 0..=ring.spare {
                     cluster.cut(member, other, is_on && other != member);
                     cluster.cut(other, member, is_on && other != member);
@@ -141,7 +172,11 @@ impl Round {
                 cluster.nodes[ring.spare].is_dead = false;
                 cluster.start_node(ring.spare, &Memory::Nothing);
             }
-            Trouble::None | Trouble::Long | Trouble::Join => {}
+            Trouble::None
+            | Trouble::Disk(_)
+            | Trouble::Long
+            | Trouble::Purge(_)
+            | Trouble::Join => {}
         }
     }
 
@@ -194,6 +229,17 @@ impl Round {
     }
 }
 
+/// Ends the clients, and waits until their tombstones are being purged, or have left the logs too.
+async fn let_purge(ring: &Deployed, work: &Work<'_>) {
+    work.is_running.set(false);
+    sleep(60 * SECOND).await;
+    work.pause(30_000).await;
+    for member in ring.members.clone() {
+        ring.send(member, "BGSAVE").await;
+    }
+    work.pause(3_000).await;
+}
+
 #[test]
 fn crashes_lose_only_their_last_second() {
     Family::Crashes.check(0);
@@ -202,11 +248,14 @@ fn crashes_lose_only_their_last_second() {
 #[test]
 #[ignore = "slow: many seeds"]
 fn no_crash_loses_more_than_a_second_or_splits_a_transaction() {
-    let acknowledged = Family::Crashes.run_all(series(24), run);
+    let counts = Family::Crashes.run_all(series(24), run);
     assert!(
-        acknowledged.iter().all(|count| *count > 100),
-        "{acknowledged:?}"
+        counts.iter().all(|(acknowledged, _)| *acknowledged > 100),
+        "{counts:?}"
     );
+    let backups: u64 = counts.iter().map(|(_, backups)| backups).sum();
+    assert!(backups >= counts.len() as u64, "{counts:?}");
 }
 
-const ROUNDS: usize = 4;
+const SKEW_MS_MAX: usize = 300;
+const ROUNDS: u64 = 4;

@@ -19,7 +19,8 @@ pub(super) struct Work<'a> {
     jobs: RefCell<Vec<Write>>,
     number: Cell<u64>,
     /// The sum of the accounts, and the number of tokens in two lists.
-    totals: Cell<(i64, i64)>,
+    pub(super) totals: Cell<(i64, i64)>,
+    pub(super) backups: Cell<u64>,
     pub(super) acknowledged: Cell<u64>,
 }
 
@@ -52,6 +53,7 @@ impl<'a> Work<'a> {
             number: Cell::new(0),
             totals: Cell::new((0, TOKENS.try_into().unwrap())),
             acknowledged: Cell::new(0),
+            backups: Cell::new(0),
         }
     }
 
@@ -237,5 +239,5 @@ impl<'a> Work<'a> {
 const REGISTERS: usize = 6;
 const ACCOUNTS: usize = 8;
 /// No reply is negative, like an error.
-const BALANCE: i64 = 1_000_000;
+pub(super) const BALANCE: i64 = 1_000_000;
 const TOKENS: usize = 30;

@@ -9,7 +9,7 @@ use crate::breakage::Breakage;
 use crate::seeds::Family;
 
 #[test]
-fn each_breakage_of_runners_has_a_patch_that_applies() {
+fn each_breakage_within_nodes_has_a_patch_that_applies() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sim/patches/run");
     let output = Command::new("bash").args([script, "check"]).output();
     let output = output.expect("bash is installed");
@@ -17,14 +17,16 @@ fn each_breakage_of_runners_has_a_patch_that_applies() {
     assert!(output.status.success(), "{problem}");
     let patched = String::from_utf8(output.stdout).unwrap();
     let patched = Vec::from_iter(patched.lines().map(Breakage::named));
-    assert_eq!(patched, Breakage::OF_RUNNERS.map(Some));
+    let all = Breakage::OF_RUNNERS.into_iter().chain(Breakage::OF_LOGS);
+    assert_eq!(patched, Vec::from_iter(all.map(Some)));
 }
 
 #[test]
 #[ignore = "slow: many breakages, in a build of its own"]
-fn breakages_of_runners_are_noticed() {
+fn patched_breakages_are_noticed() {
     if option_env!("QUORATE_SIM_PATCHED").is_none() {
-        return skipped("breakages of runners", "needs tests/sim/patches/run");
+        return skipped("breakages within nodes", "needs tests/sim/patches/run");
     }
     are_noticed_alone(Family::Queues, Breakage::OF_RUNNERS);
+    are_noticed_alone(Family::Crashes, Breakage::OF_LOGS);
 }
