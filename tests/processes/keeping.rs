@@ -15,13 +15,26 @@ fn by_default_a_full_ring_refuses_writes_and_says_so() {
     eventually("every node knows", PATIENCE, || {
         (0..3).all(|node| cluster.doctor(node).0.contains("kept keys"))
     });
-    for node in &cluster.nodes {
-        let verdict = http_get(&node.http, "/").unwrap();
-        assert!(
-            verdict.contains("Full: writes are refused") && !verdict.contains("Healthy"),
-            "{verdict}"
-        );
-    }
+    // Regression test: the page said "Healthy" while writes were refused.
+    let client = &mut cluster.connect(0);
+    let mut keys = FLOOD_KEYS..;
+    eventually("every page says that it is full", PATIENCE, || {
+        // The first refusal may have come from buffers that are free again.
+        while client
+            .set::<_, _, ()>(keys.next().unwrap(), "c".repeat(20_000))
+            .is_ok()
+        {}
+        let pages = cluster
+            .nodes
+            .iter()
+            .map(|node| http_get(&node.http, "/").unwrap());
+        pages
+            .filter(|page| {
+                page.contains("Full: writes are refused") && page.contains("have filled node-")
+            })
+            .count()
+            == 3
+    });
     assert!(cluster.metric(0, "quorate_kept_memory_percent") >= Some(80));
 }
 

@@ -20,6 +20,26 @@ impl Updater {
         Some(())
     }
 
+    /// Concludes what the decision record of a transaction is about, if that is another one: a cut of the logs may have
+    /// brought it back. Returns whether no key needs that any more.
+    pub(crate) async fn conclude_earlier(&self, id: TransactionId) -> bool {
+        let read = async {
+            self.submit(&id.decision_key(), Change::Read)
+                .ok()?
+                .await
+                .ok()?
+                .ok()
+        };
+        let Some(Reply::Seen(found, _)) = read.await else {
+            return false;
+        };
+        let number = found.and_then(|(decision, ..)| decided_number(&decision));
+        match number.filter(|number| *number != id.number) {
+            Some(number) => Box::pin(self.conclude(TransactionId { number, ..id })).await,
+            None => true,
+        }
+    }
+
     /// Aborts a transaction unless it is committed, and unlocks what it has written. Returns whether no key needs its
     /// decision record any more.
     pub(crate) async fn conclude(&self, id: TransactionId) -> bool {

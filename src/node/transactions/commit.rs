@@ -68,7 +68,7 @@ impl Transactions {
             };
         }
         let bytes = decision_bytes(writes.iter().map(|(key, write)| (key, write)));
-        if let Err(reason) = self.decide(id, writes.clone(), bytes).await {
+        if let Err(reason) = self.decide(id, &slot, writes.clone(), bytes).await {
             if matches!(reason, RetryReason::Failed(UpdateError::Uncertain)) {
                 // A node that finds a lock asks the decision record, so nobody may use it again.
                 slot.abandon(id);
@@ -141,6 +141,7 @@ impl Transactions {
     async fn decide(
         &self,
         id: TransactionId,
+        slot: &DecisionSlot,
         writes: Vec<(Bytes, Write)>,
         bytes: usize,
     ) -> Result<(), RetryReason> {
@@ -152,6 +153,9 @@ impl Transactions {
             ))));
         }
         self.make_room_ahead(bytes).await;
+        if self.may_be_cut(slot) {
+            return Err(RetryReason::Conflict);
+        }
         let step = |step| updater.step(id.decision_key(), step, self.step_deadline());
         let mut decided = step(Step::Commit(id.number, writes)).await;
         let error = decided.as_ref().err().copied();
@@ -187,7 +191,9 @@ impl Transactions {
         let end = env.clock.monotonic() + FINISH_MAX;
         sleep(self.0.node.timeout).await;
         // By what the record says now: a crash of all members may have undone the commit.
-        while !Box::pin(updater.conclude(id)).await {
+        while (self.may_be_cut(&slot) && !Box::pin(updater.conclude_earlier(id)).await)
+            || !Box::pin(updater.conclude(id)).await
+        {
             if env.clock.monotonic() >= end {
                 // Others unlock them when they are used next.
                 return slot.abandon(id);

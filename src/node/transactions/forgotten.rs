@@ -22,7 +22,10 @@ impl Transactions {
             self.0.kept_values.sweep(node.env.clock.monotonic());
             for slots in [&self.0.slots, &self.0.term_slots] {
                 for id in slots.abandoned() {
-                    if !Box::pin(self.0.updater.conclude(id)).await {
+                    let updater = &self.0.updater;
+                    if !Box::pin(updater.conclude_earlier(id)).await
+                        || !Box::pin(updater.conclude(id)).await
+                    {
                         break;
                     }
                     slots.on_concluded(id);

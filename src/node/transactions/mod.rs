@@ -52,6 +52,7 @@
 
 mod allowance;
 mod commit;
+mod cuts;
 mod direct;
 mod evaluation;
 mod forgotten;
@@ -129,6 +130,7 @@ struct Inner {
     queues: Queues,
     slots: Arc<Slots>,
     term_slots: Arc<Slots>,
+    witnesses: Mutex<cuts::Witnesses>,
     shunned: Mutex<ShunnedRunners<Instant>>,
     /// Set while this node may know of a busy key, so that single updates need not look.
     has_runners: AtomicBool,
@@ -187,6 +189,7 @@ impl Transactions {
             updater,
             slots: Arc::default(),
             term_slots: Arc::default(),
+            witnesses: Mutex::default(),
             shunned: Mutex::default(),
             has_runners: AtomicBool::new(false),
             accounts: Mutex::default(),

@@ -36,6 +36,7 @@ impl Transactions {
         }
         .decision_key();
         loop {
+            self.follow_cuts();
             let view = Arc::clone(&node.view.borrow());
             let now = node.env.clock.monotonic();
             let partitions = keys.iter().map(|key| node.hashed(&view, key).partition);

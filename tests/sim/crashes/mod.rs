@@ -245,6 +245,13 @@ fn crashes_lose_only_their_last_second() {
     Family::Crashes.check(0);
 }
 
+/// Regression test: a proxy that had outlived all members overwrote a decision that the cut had brought back.
+#[test]
+#[ignore = "slow: a long run"]
+fn a_proxy_that_outlives_all_members_splits_no_transaction() {
+    Family::Crashes.check(800_794);
+}
+
 #[test]
 #[ignore = "slow: many seeds"]
 fn no_crash_loses_more_than_a_second_or_splits_a_transaction() {
