@@ -220,7 +220,7 @@ impl GroupChanges {
     }
 }
 
-/// Those of these entries that belong to other partitions.
+/// The entries that belong to other partitions.
 fn without(entries: &[u8], cleared: PartitionId) -> Pieces {
     let mut out = Pieces::default();
     let keep = |partition, entry: &[u8]| {
