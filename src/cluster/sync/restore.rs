@@ -147,7 +147,7 @@ impl Restorer {
             CopyStanding::Sealed { .. } => return has_all || up >= self.need(view),
             // For 0.4.0; goes in 0.6.0. Without a report, only its pages show that a home is complete.
             CopyStanding::Trailing if !self.node.versions.all_know(LOG_SINCE) => {
-                return up > 1 && self.restart.is_settled();
+                return up >= homes.len().min(2) && self.restart.is_settled();
             }
             CopyStanding::Trailing => return has_all && self.restart.is_settled(),
         }
