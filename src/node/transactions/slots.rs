@@ -19,7 +19,7 @@ struct SlotNumbers {
     taken: BTreeMap<u16, Option<TransactionId>>,
     /// The slots that were taken since [`Slots::abandon_used`].
     used: BTreeSet<u16>,
-    /// The slots that were in use at that call. Each is abandoned when it is given back.
+    /// The slots that were in use at that call. Each is abandoned when it is released.
     outdated: BTreeMap<u16, TransactionId>,
 }
 
