@@ -2,7 +2,7 @@
 //!
 //! For each partition r homes must reply. For each key the newest state that any of them holds counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -78,6 +78,8 @@ pub struct FoundKey {
 pub struct MergedKeys {
     /// The keys, in the order of their hashes.
     pub keys: Vec<FoundKey>,
+    /// Those of the keys that too few homes hold. The others may have evicted them, which only a read can tell.
+    pub doubted: BTreeSet<Bytes>,
     /// The hash up to which the keys are known; `None`: to the end.
     pub until: Option<u64>,
 }
@@ -196,22 +198,31 @@ impl KeysReplies {
     ) -> MergedKeys {
         let pages = self.pages.get(&partition).map_or(&[][..], Vec::as_slice);
         let until = pages.iter().filter_map(|page| page.next).min();
-        let mut newest: BTreeMap<(u64, &Bytes), Summary> = BTreeMap::new();
+        let mut newest: BTreeMap<(u64, &Bytes), (Summary, u8)> = BTreeMap::new();
         for (key, held) in pages.iter().flat_map(|page| &page.entries) {
             let hash = hash(key);
             // Not all replies reach this far: it comes with the next page.
             if until.is_some_and(|until| hash > until) {
                 continue;
             }
-            let known = newest.entry((hash, key)).or_insert(*held);
+            let (known, holders) = newest.entry((hash, key)).or_insert((*held, 0));
+            *holders = holders.saturating_add(1);
             if rank(known) < rank(held) {
                 *known = *held;
             }
         }
-        let live = newest.into_iter().filter(|(_, held)| held.is_live(now));
+        newest.retain(|_, (held, _)| held.is_live(now));
+        let need = if self.is_complete(partition) {
+            self.need
+        } else {
+            0
+        };
+        let doubted = newest.iter().filter(|(_, (_, holders))| *holders < need);
         MergedKeys {
-            keys: live
-                .map(|((_, key), held)| FoundKey {
+            doubted: doubted.map(|((_, key), _)| (*key).clone()).collect(),
+            keys: newest
+                .into_iter()
+                .map(|((_, key), (held, _))| FoundKey {
                     key: key.clone(),
                     kind: held.kind,
                     version: held.stamp.value,
@@ -265,7 +276,7 @@ mod tests {
     }
 
     fn keys(replies: &KeysReplies) -> (Vec<u8>, Option<u64>) {
-        let MergedKeys { keys, until } = replies.merge(P, Millis(100), hash);
+        let MergedKeys { keys, until, .. } = replies.merge(P, Millis(100), hash);
         (keys.iter().map(|found| found.key[0]).collect(), until)
     }
 
@@ -282,6 +293,7 @@ mod tests {
         assert!(all.is_enough() && all.check(P).is_ok());
         // A newer tombstone on one home deletes the key; one home is enough to hold a key.
         assert_eq!(keys(&all), (vec![2, 3, 5], None));
+        assert_eq!(all.merge(P, Millis(100), hash).doubted.len(), 3);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
@@ -238,9 +239,11 @@ impl Keyspace<'_> {
                 .await;
             }
             let is_stale = |homes: Vec<NodeTag>| homes.iter().all(|home| awaited.contains(home));
-            if current(&partition).is_some_and(is_stale) {
+            let doubts_all = current(&partition).is_some_and(is_stale);
+            let is_doubted = |key: &Bytes| doubts_all || merged.doubted.contains(key);
+            if doubts_all || !merged.doubted.is_empty() {
                 page.keys
-                    .extend(Box::pin(self.still_live(merged.keys)).await?);
+                    .extend(Box::pin(self.still_live(merged.keys, is_doubted)).await?);
             } else {
                 page.keys.extend(merged.keys);
             }
@@ -273,24 +276,30 @@ impl Keyspace<'_> {
             .then(|| homes.filter(is_current).copied().collect())
     }
 
-    /// Leaves out the keys that hints have deleted. A read asks the stand-ins, which a listing cannot.
-    async fn still_live(self, keys: Vec<FoundKey>) -> Result<Vec<FoundKey>, RequestError> {
+    /// Leaves out the doubted keys that a read does not find: hints may have deleted them, or most homes evicted them.
+    async fn still_live(
+        self,
+        mut keys: Vec<FoundKey>,
+        is_doubted: impl Fn(&Bytes) -> bool,
+    ) -> Result<Vec<FoundKey>, RequestError> {
         let read = |found: &FoundKey| Request {
             key: found.key.clone(),
             action: Action::Summary,
             level: Level::Quorum,
             is_sloppy: true,
         };
-        let ran = self.coordinator.run(keys.iter().map(read).collect()).await;
-        let mut live = Vec::with_capacity(keys.len());
-        for (found, outcome) in keys.into_iter().zip(ran.outcomes) {
+        let reads = keys.iter().filter(|found| is_doubted(&found.key)).map(read);
+        let ran = self.coordinator.run(reads.collect()).await;
+        let mut exists = Vec::new();
+        for outcome in ran.outcomes {
             match outcome {
                 Outcome::Failed(error) => return Err(error),
-                Outcome::Summary(None) => {}
-                _ => live.push(found),
+                outcome => exists.push(!matches!(outcome, Outcome::Summary(None))),
             }
         }
-        Ok(live)
+        let mut exists = exists.into_iter();
+        keys.retain(|found| !is_doubted(&found.key) || exists.next() == Some(true));
+        Ok(keys)
     }
 
     /// Requests the keys of partitions from their homes, until r homes of each and all that are `awaited` have replied, or no

@@ -53,6 +53,28 @@ fn a_majority_of_logs_waits_for_the_home_that_may_have_a_delete() {
     });
 }
 
+/// Regression test: `KEYS` listed the cache keys of the last home, which no read found.
+#[test]
+fn listings_agree_with_reads_after_two_homes_have_lost_their_cache() {
+    with_ring(0, 3, &["persist=log", "cache=all"], async |ring| {
+        let keys = Vec::from_iter((0..40).map(|key| format!("k{key}")));
+        ring.must(0, &format!("MSET {} v", keys.join(" v "))).await;
+        sleep(2 * SECOND).await;
+        crash(&ring, [1, 2]);
+        for node in [1, 2] {
+            ring.cluster_mut().start_node(node, &Memory::Kept);
+        }
+        let exists = format!("EXISTS {}", keys.join(" "));
+        while ring.send(0, &exists).await != "0" {
+            sleep(SECOND / 10).await;
+        }
+        for node in 0..3 {
+            let listed = ring.send(node, "KEYS *").await;
+            assert_eq!(listed, ring.send(node, "KEYS none").await);
+        }
+    });
+}
+
 #[test]
 fn removing_a_member_ends_the_wait_for_its_log() {
     with_ring(0, 4, LOGGED, async |ring| {
