@@ -70,6 +70,7 @@ impl NodeStatus {
         ];
         rows.extend(self.ring_metrics(&view));
         rows.extend(self.replica.memory_metrics());
+        rows.extend(self.loss_metrics());
         rows.extend(self.peer_metrics(&view));
         rows.extend(self.gateway.metrics());
         rows.extend(self.handoff.metrics(&view));
@@ -114,6 +115,27 @@ impl NodeStatus {
                 "transfer_bytes",
                 "Bytes of records copied from other nodes after a start or a change of the ring",
                 self.transfers.bytes(),
+            ),
+        ]
+    }
+
+    fn loss_metrics(&self) -> [Metric; 3] {
+        let (at, partitions) = self.last_loss().unwrap_or_default();
+        [
+            Metric::gauge(
+                "last_loss_timestamp_seconds",
+                "When partitions of the ring last came back with too few of their copies; 0: never",
+                at.0 / 1_000,
+            ),
+            Metric::gauge(
+                "lost_partitions",
+                "How many such partitions the member that has reported the last one has counted since its start",
+                partitions as u64,
+            ),
+            Metric::gauge(
+                "log_failing",
+                "1 while the disk refuses the write log",
+                u64::from(self.replica.cannot_save()),
             ),
         ]
     }

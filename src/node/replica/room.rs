@@ -685,7 +685,6 @@ impl Replica {
         limit
             .into_iter()
             .chain([refused, sent, kept])
-            .chain(self.loss_metrics())
             .chain(self.size_metrics())
             .chain(evictions)
             .collect()

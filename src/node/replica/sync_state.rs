@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Replica;
-use quorate_core::model::Metric;
+
 use quorate_core::model::{Millis, NodeTag, PartitionId, Version, lock};
 use quorate_core::ring::{Emptied, Partitions};
 use quorate_env::Now;
@@ -236,27 +236,6 @@ impl Replica {
         let (last, all) = &mut *lock(&self.losses);
         *last = at.max(*last);
         all.extend(partitions);
-    }
-
-    pub(super) fn loss_metrics(&self) -> [Metric; 3] {
-        let (at, partitions) = self.last_loss().unwrap_or_default();
-        [
-            Metric::gauge(
-                "last_loss_timestamp_seconds",
-                "When partitions last came back with too few of their copies; 0: never",
-                at.0 / 1_000,
-            ),
-            Metric::gauge(
-                "lost_partitions",
-                "Partitions that have come back with too few of their copies since the start",
-                partitions as u64,
-            ),
-            Metric::gauge(
-                "log_failing",
-                "1 while the disk refuses the write log",
-                u64::from(self.cannot_save()),
-            ),
-        ]
     }
 
     /// When partitions last came back like that, and how many have since this node's start.
