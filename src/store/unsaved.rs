@@ -60,7 +60,12 @@ impl Unsaved {
 
     /// Whether any key of a client is logged.
     pub fn logs_clients(&self) -> bool {
-        self.is_on() && self.skipped.load(Ordering::Relaxed) != DatabaseSet::ALL.bits()
+        self.is_on() && self.keeps_clients()
+    }
+
+    /// Whether the rules keep any key of a client.
+    pub fn keeps_clients(&self) -> bool {
+        self.skipped.load(Ordering::Relaxed) != DatabaseSet::ALL.bits()
     }
 
     /// Sets from which size on a batch [is large](Self::is_large).

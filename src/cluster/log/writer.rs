@@ -16,7 +16,7 @@ use super::pace::{DiskPace, INTERVAL};
 use crate::image_file::format::Owner;
 use crate::image_file::{owner, saved_flushes};
 use crate::membership::Directory;
-use quorate_core::model::{CacheRules, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, lock};
+use quorate_core::model::{CacheRules, HlcTime, Millis, NodeTag, PartitionId, lock};
 use quorate_core::ring::View;
 use quorate_env::{DiskError, Env};
 use quorate_node::replica::Replica;
@@ -183,7 +183,7 @@ impl WriteLog {
     /// Whether the rules keep any key of a client.
     #[must_use]
     pub fn is_for_clients(&self) -> bool {
-        self.store.unsaved.rules().whole_databases() != DatabaseSet::ALL
+        self.store.unsaved.keeps_clients()
     }
 
     /// Has an image written soon.

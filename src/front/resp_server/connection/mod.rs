@@ -37,6 +37,7 @@ use quorate_command::{Command, TrackingOptions};
 use quorate_core::resp::{Parsed, Parser, Received};
 use quorate_env::{RunsOn, WhenWoken, pin_in_place};
 use quorate_net::LARGE_BYTES;
+use quorate_node::replica::Replica;
 use quorate_node::state::pubsub::Delivery;
 
 /// A connection's state between two reads.
@@ -414,11 +415,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Runs all complete commands of the input.
-    #[expect(
-        clippy::too_many_lines,
-        clippy::cognitive_complexity,
-        reason = "one loop over what the parser finds"
-    )]
+    #[expect(clippy::too_many_lines, reason = "one loop over what the parser finds")]
     async fn process(&mut self) -> Next {
         let Self {
             shared,
@@ -465,19 +462,11 @@ impl<'a> Connection<'a> {
                         after_input = after_input.max(executor.authorize(&mut command, args));
                         *is_setting_up = is_setup(command.as_ref().ok());
                         if let Ok(command) = &command
-                            && shared.pause.is_set()
+                            && (shared.pause.is_set() || sole_log.is_some_and(Replica::is_log_behind))
                             // Boxed because the future is large and rarely needed.
-                            && !Box::pin(executor.until_unpaused(command)).await
+                            && !Box::pin(executor.await_turn(command, &mut sole_log, input.len().max(consumed))).await
                         {
                             break;
-                        }
-                        if let Some(replica) = sole_log.take_if(|replica| {
-                            replica.is_log_behind()
-                                && command
-                                    .as_ref()
-                                    .is_ok_and(|command| executor.is_write(command))
-                        }) {
-                            Box::pin(executor.await_log(replica, input.len().max(consumed))).await;
                         }
                         let request = Received {
                             args,

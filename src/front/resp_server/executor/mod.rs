@@ -704,11 +704,24 @@ impl Executor<'_> {
         self.output.closed().is_none()
     }
 
-    /// Lets writes of this size wait for the log.
-    pub(super) async fn await_log(&mut self, replica: &Replica, bytes: usize) {
-        self.flush().await;
-        replica.await_log(bytes).await;
-        self.begin();
+    /// Waits for the end of a pause, and lets the first write of an input of this size wait for a log that is behind. Returns
+    /// false if the connection has ended meanwhile.
+    pub(super) async fn await_turn(
+        &mut self,
+        command: &Command<'_>,
+        log: &mut Option<&Replica>,
+        bytes: usize,
+    ) -> bool {
+        let is_open = self.until_unpaused(command).await;
+        if is_open
+            && let Some(replica) =
+                log.take_if(|replica| replica.is_log_behind() && self.is_write(command))
+        {
+            self.flush().await;
+            replica.await_log(bytes).await;
+            self.begin();
+        }
+        is_open
     }
 
     /// Whether a command may write now. One that is only queued does not.
