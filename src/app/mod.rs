@@ -338,6 +338,7 @@ impl Plan<'_> {
         let config = image::Config {
             persist: self.settings.persist,
             age_max: self.settings.restore_max_age,
+            is_single: single::is_single(self.settings),
         };
         Restart::open(
             &self.node,

@@ -69,6 +69,11 @@ pub fn single_node_settings(file: &Path) -> Option<Settings> {
     Some(load_single(sources, &[]).ok()?.settings)
 }
 
+/// Whether these are the settings of the single node.
+pub(super) fn is_single(settings: &Settings) -> bool {
+    settings.cluster == SINGLE_CLUSTER && settings.quic_listen.port() == 0
+}
+
 /// Whether the data directory of these settings outlasts the node.
 #[must_use]
 pub fn keeps_data_dir(sources: &Sources, settings: &Settings) -> bool {

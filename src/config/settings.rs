@@ -144,9 +144,9 @@ settings! {
         /// is tried. 0: this node stores no hints.
         pub hint_max_bytes: ByteSize = "256MiB", like "1GiB";
 
-        /// How long a hint is kept. A node that was down for longer gets the writes it missed from
-        /// the slower background repair. Must be the same on every node, because tombstones are
-        /// kept for slightly longer than this.
+        /// How long a hint is kept; for a kept key, also this long after each start. A node that was
+        /// down for longer gets the writes it missed from the slower background repair. Must be the
+        /// same on every node, because tombstones are kept for slightly longer than this.
         pub hint_window: Duration = "3h", like "12h", within "1s" to "30d";
 
         /// How fast this node replays hints, in bytes per second for all target nodes together.

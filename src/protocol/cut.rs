@@ -101,6 +101,8 @@ impl Cut {
     }
 }
 
+/// The first wire version whose members have logs.
+pub const LOG_SINCE: u32 = 17;
 /// No cut voids a version once a log has a mark this much later.
 pub const CUT_REACH: Duration = Duration::from_millis(LAG_MS + CUT_GRID_MS + 1);
 /// How far a log may be behind that of another member.

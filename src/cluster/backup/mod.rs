@@ -19,12 +19,13 @@ use tokio::time::sleep;
 
 pub use self::home::{HomePage, HomeRequest, MomentHome};
 use self::merge::{Merged, merge};
-use crate::image::{LOG_SINCE, holders};
+use crate::image::holders;
 use quorate_command::{Held, State, Write, writes_so_far};
 use quorate_core::model::{HlcTime, KeyLock, NodeTag, PartitionId};
 use quorate_core::wire::{FrameReader, call, encode};
 use quorate_net::{Lane, time_budget};
 use quorate_node::context::NodeContext;
+use quorate_protocol::cut::LOG_SINCE;
 use quorate_store::Store;
 
 /// Where a backup goes on.

@@ -14,6 +14,7 @@ use quorate_core::model::{HlcTime, NodeTag};
 use quorate_core::ring::View;
 use quorate_core::wire::Operation;
 use quorate_node::context::NodeContext;
+use quorate_protocol::cut::LOG_SINCE;
 use quorate_protocol::cut::LogReport;
 
 /// The writes of one client, until they are on disk.
@@ -98,7 +99,5 @@ pub(crate) fn holders(view: &View) -> impl Iterator<Item = NodeTag> {
     members.filter(|member| view.homes_held(*member) > 0)
 }
 
-/// The first wire version whose members have logs.
-pub(crate) const LOG_SINCE: u32 = 17;
 const INTERVAL: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(1);

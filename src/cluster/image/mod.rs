@@ -17,7 +17,7 @@ use std::time::Duration;
 use tracing::{debug, info, warn};
 
 pub use self::copies::SavedCopies;
-pub(crate) use self::copies::{LOG_SINCE, holders, log_reports};
+pub(crate) use self::copies::{holders, log_reports};
 pub(crate) use self::logged::CopyStanding;
 use self::logged::FoundLog;
 pub use self::save::Saving;
@@ -66,6 +66,8 @@ pub struct Config {
     pub persist: Persist,
     /// See `restore_max_age`.
     pub age_max: Duration,
+    /// Whether this is the single node, which no proxy or native client can reach.
+    pub is_single: bool,
 }
 
 #[derive(Default)]
@@ -175,7 +177,11 @@ impl Restart {
             .then(|| self.open_log(&lacking, reopened))
             .flatten();
         let logged = log.as_ref().map_or_default(|log| log.partitions.clone());
-        if self.view.params().n == 1 && (trusted.is_some() || (log.is_some() && self.is_alone())) {
+        // After a crash, a proxy may still act on a commit that the log has lost, until its requests time out.
+        let is_whole = |log: &FoundLog| self.config.is_single || log.sealed == log.partitions;
+        let has_resumed = trusted.is_some() && !self.is_reopened()
+            || self.is_alone() && log.as_ref().map_or(trusted.is_some(), is_whole);
+        if self.view.params().n == 1 && has_resumed {
             // The clock of the last run is back, and no other home could vote meanwhile.
             self.replica.vote_at_once();
         }

@@ -15,13 +15,13 @@ use super::record_pages::RecordPage;
 use super::sealed::{SealStep, SealedCopy};
 use super::transfers::{PagePatience, Transfers};
 use super::{Leaving, read_pages};
-use crate::image::LOG_SINCE;
 use crate::image::{CopyStanding, Flaw, Restart};
 use quorate_core::model::{Backoff, NodeTag, PartitionId, Stamp, lock};
 use quorate_core::ring::View;
 use quorate_net::Lane;
 use quorate_node::context::NodeContext;
 use quorate_node::replica::Replica;
+use quorate_protocol::cut::LOG_SINCE;
 use quorate_store::Store;
 
 /// The task that restores the image of one node.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use super::restore::Restorer;
 use crate::image::CopyStanding;
-use crate::image::{LOG_SINCE, holders, log_reports};
+use crate::image::{holders, log_reports};
 use quorate_core::model::{NodeTag, PartitionId};
 use quorate_core::ring::View;
+use quorate_protocol::cut::LOG_SINCE;
 use quorate_protocol::cut::{Cut, LogReport};
 
 impl Restorer {

@@ -86,6 +86,9 @@ impl Transactions {
         let all = Vec::from_iter(all);
         let unlock = Box::pin(async {
             on_commit(may_reply);
+            if self.may_be_cut(&slot) {
+                return Unlocked::Unknown;
+            }
             self.unlock_committed(id, &all, &after).await
         });
         let unlocked = self

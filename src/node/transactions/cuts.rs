@@ -1,7 +1,8 @@
 //! What a node without data does when all members may have crashed.
 //!
 //! The cut of their logs can bring back a decision whose keys this node has seen unlocked, and take away locks that it holds.
-//! So it commits nothing that it has begun before, and writes to none of its decision records before that was cleared.
+//! So it commits nothing that it has begun before, unlocks only by what a decision record says now, and writes to none of
+//! its decision records before that was cleared. Steps that are on their way time out before a restarted home votes.
 
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::ring::{Member, Role, View};

@@ -252,6 +252,13 @@ fn a_proxy_that_outlives_all_members_splits_no_transaction() {
     Family::Crashes.check(800_794);
 }
 
+/// Regression test: the only member voted at once after a crash, and took the unlock of a commit that it had lost.
+#[test]
+#[ignore = "slow: a long run"]
+fn a_proxy_that_outlives_the_only_member_splits_no_transaction() {
+    Family::Crashes.check(901_887);
+}
+
 #[test]
 #[ignore = "slow: many seeds"]
 fn no_crash_loses_more_than_a_second_or_splits_a_transaction() {

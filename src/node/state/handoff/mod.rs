@@ -37,6 +37,7 @@ use quorate_core::wire::Refusal;
 use quorate_env::{
     Changes, Clock, Disk, DiskError, Durability, Journal, JournalFailed, JournalHealth,
 };
+use quorate_protocol::cut::LOG_SINCE;
 use quorate_protocol::{
     Ended, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry,
 };
@@ -474,6 +475,7 @@ impl Handoff {
     /// tombstone while a member is down.
     pub(crate) fn is_spared(&self, key: &[u8]) -> bool {
         lock(&self.spared_until).is_some_and(|until| self.clock.monotonic() < until)
+            && self.replica.versions.all_know(LOG_SINCE)
             && self.replica.store.unsaved.is_on()
             && self.replica.never_evicts(key)
     }
