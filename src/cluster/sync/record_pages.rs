@@ -173,7 +173,7 @@ fn add_checks(pages: &mut [RecordPage]) {
 
 /// What the receiver of a page must arrive at. `records` is the sum of their shares in the digest of the partition.
 #[must_use]
-pub(crate) fn range_digest(from: ScanSlice, next: Option<u64>, records: Digest) -> u64 {
+pub fn range_digest(from: ScanSlice, next: Option<u64>, records: Digest) -> u64 {
     let mut range = Vec::new();
     encode(&(from.partition, from.after, next), &mut range);
     xxh3_64_with_seed(&range, records.0)

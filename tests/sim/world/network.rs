@@ -380,7 +380,7 @@ impl Network {
             previous::note(previous::check_response(&response));
         }
         self.lock().count_call(request.len() + response.len());
-        let response = self.lock().lose_pages(response);
+        let response = self.lock().lose_pages(&request, response);
         capacities
             .pass([to, from], lane, true, response.len())
             .await;
@@ -619,10 +619,10 @@ impl State {
         self.weather.bulk_loss > 0.0 && self.chance(self.weather.bulk_loss)
     }
 
-    fn lose_pages(&self, response: Bytes) -> Bytes {
+    fn lose_pages(&self, request: &Bytes, response: Bytes) -> Bytes {
         let is_checked = self.breakage != Some(Breakage::RingCopyUnchecked);
         match self.weather.page_loss > 0.0 {
-            true => pages::emptied(&response, is_checked, || {
+            true => pages::emptied(request, &response, is_checked, || {
                 self.chance(self.weather.page_loss)
             }),
             false => response,
