@@ -49,8 +49,6 @@ fn main() {
                 value: Some(&value),
                 kind: quorate::model::Kind::String,
                 covers: false,
-                origin_age: 0,
-                is_sloppy: false,
             };
             store.apply(key, record, NOW);
         }

@@ -15,6 +15,7 @@ pub mod single;
 mod trust;
 mod versions;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use thiserror::Error;
@@ -363,6 +364,7 @@ impl Plan<'_> {
             replica: Arc::clone(&self.held.replica),
             transfers: Arc::clone(&self.transfers),
             restart: Some(restart),
+
             frames_served: Box::new(move || peer_server.frames_served()),
             begins_at: self.node.env.clock.monotonic() + head_start,
         }
@@ -388,6 +390,10 @@ impl Plan<'_> {
     /// `None` if the ring never changes.
     fn ring_changes(&self) -> Option<RingChanges> {
         let keeper = self.directory.keeper()?;
+        self.held
+            .replica
+            .takes_last_copies
+            .store(self.settings.sloppy, Ordering::Relaxed);
         let service = Arc::downgrade(&self.service);
         let disk = keeper.disk_id();
         keeper.set_on_gain(Box::new(move |record, cleared, fresh| {
@@ -508,12 +514,6 @@ impl Node {
                 }
                 Work::Replay => {
                     if let Some(replay) = self.replay.take() {
-                        tasks.spawn_named(
-                            "the replay of sloppy writes",
-                            replay
-                                .clone()
-                                .run_sloppy(status.coordinator.updater().clone()),
-                        );
                         tasks.spawn_named("the replay of hints", replay.run());
                     }
                 }

@@ -264,12 +264,25 @@ fn level_rules(settings: &Settings) -> LevelRules {
             .collect(),
         strict_order: settings.pipeline_order == config::PipelineOrder::Strict,
         sloppy: settings.sloppy,
-        sloppy_keyspaces: settings
-            .keyspace_sloppy
-            .iter()
-            .map(|keyspace| (&keyspace.prefix, keyspace.setting))
-            .collect(),
+        sloppy_keyspaces: sloppy_keyspaces(settings),
     }
+}
+
+/// Mergeable values need no majority, unless a rule asks for one.
+fn sloppy_keyspaces(settings: &Settings) -> Keyspaces<bool> {
+    let rules = &settings.keyspace_sloppy;
+    let implied = settings.keyspace_conflict.iter().filter_map(|conflict| {
+        let is_ruled = rules
+            .iter()
+            .any(|rule| conflict.prefix.starts_with(&rule.prefix));
+        (!is_ruled).then_some((
+            &conflict.prefix,
+            settings.sloppy || conflict.setting.is_some(),
+        ))
+    });
+    implied
+        .chain(rules.iter().map(|rule| (&rule.prefix, rule.setting)))
+        .collect()
 }
 
 pub(super) fn local_keyspaces(settings: &Settings) -> Keyspaces<bool> {

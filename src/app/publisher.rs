@@ -167,10 +167,9 @@ fn owed_by(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) -> Owed {
     let own = status.self_id.tag();
     let homes = status.handoff.summaries().into_keys();
     let mut held: Vec<_> = homes.map(|home| (own, home)).collect();
-    let mut sloppy = Vec::from_iter(status.handoff.has_sloppy().then_some(own));
+
     for (id, load) in loads {
         held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
-        sloppy.extend(load.has_sloppy.then(|| id.tag()));
     }
     // A member that is down may have hints of any age, and a log that fails lacks the latest deletes.
     let is_away = |member: &Member| {
@@ -182,9 +181,7 @@ fn owed_by(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) -> Owed {
             || loads.iter().any(|(id, load)| {
                 load.details.cannot_save && status.coordinator.view().is_reachable(id.tag())
             }));
-    Owed::new(held)
-        .with_sloppy(sloppy)
-        .with_unknown_copies(has_unknown_copies)
+    Owed::new(held).with_unknown_copies(has_unknown_copies)
 }
 
 fn publish_load(status: &NodeStatus) {

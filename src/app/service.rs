@@ -257,6 +257,10 @@ impl Service {
         self.set_memory_limit(next.max_memory, memory_limit(&next));
         self.status.policy.reload(parts::configured_policy(&next));
         self.status.restart.set_persist(next.persist);
+        self.status
+            .replica
+            .takes_last_copies
+            .store(next.sloppy, Ordering::Relaxed);
 
         if let Some(leases) = self.status.coordinator.node().leases() {
             leases.set_keyspaces(parts::local_keyspaces(&next));

@@ -69,7 +69,7 @@ pub fn single_node_settings(file: &Path) -> Option<Settings> {
     Some(load_single(sources, &[]).ok()?.settings)
 }
 
-/// Whether these are the settings of the single node.
+/// Whether the settings are those of the single node.
 pub(super) fn is_single(settings: &Settings) -> bool {
     settings.cluster == SINGLE_CLUSTER && settings.quic_listen.port() == 0
 }

@@ -73,9 +73,9 @@ impl Error {
                 Self::Refused(error_text(error))
             }
             RequestError::Write(_)
-            | RequestError::Update(UpdateError::Uncertain | UpdateError::AnswerLost) => {
-                Self::Uncertain(error.to_string())
-            }
+            | RequestError::Update(
+                UpdateError::Raced | UpdateError::Uncertain | UpdateError::AnswerLost,
+            ) => Self::Uncertain(error.to_string()),
             RequestError::Update(UpdateError::NotApplied(why))
                 if why.refusal.is_some_and(Refusal::is_final) =>
             {
@@ -89,7 +89,6 @@ impl Error {
             | RequestError::ClockRefused(_)
             | RequestError::Update(
                 UpdateError::Refused(_)
-                | UpdateError::TooLate
                 | UpdateError::NotApplied(_)
                 | UpdateError::Locked
                 | UpdateError::Unanswered,

@@ -287,9 +287,8 @@ impl Topology {
         let hints: BTreeSet<_> = descriptions()
             .flat_map(|description| description.hints.iter().copied())
             .collect();
-        let sloppy = descriptions().flat_map(|description| description.sloppy.iter().copied());
-        self.owed
-            .send_replace(Arc::new(Owed::new(hints).with_sloppy(sloppy.collect())));
+
+        self.owed.send_replace(Arc::new(Owed::new(hints)));
         let versions = descriptions().map(|description| description.oldest_peer);
         self.versions
             .set_oldest_peer(versions.fold(WIRE_VERSION, u32::min));

@@ -8,8 +8,8 @@ use super::state::locks::LOCAL_BYTES;
 use super::update::{REPLIES_BYTES_MAX, Update};
 use super::{Context, ExpiryArg, Held, PlainSet, Reply, State, Step, StepReply};
 use quorate_core::model::{
-    Database, Flushes, HlcTime, KeyLock, Kind, Lead, Millis, StoredCollection, TransactionId,
-    Version, WriteRole,
+    Database, Flushes, KeyLock, Kind, Lead, Millis, StoredCollection, TransactionId, Version,
+    WriteRole,
 };
 
 /// A change of a key that is decided by consensus.
@@ -89,16 +89,32 @@ pub struct Copied {
     pub from: (u8, Version),
 }
 
-/// A write that is decided by consensus, but goes to stand-ins if no majority of the homes answers.
+/// A `SET`, a `DEL` or a change of expiry that is decided by consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlainWrite<C> {
     /// The change that the write makes.
     pub change: C,
     /// The version with which the write was already sent to the homes, if it was. That attempt may have taken effect.
     pub tried: Option<Version>,
-    /// The latest ballot under which the write may be applied. So if its coordinator gives up and writes with a later
-    /// version, this attempt cannot undo that write or any that follows.
-    pub until: Option<HlcTime>,
+    /// A majority may have accepted that attempt, so a client may have read its value.
+    #[serde(with = "as_time_limit")]
+    pub may_be_seen: bool,
+}
+
+/// A time limit that has passed stands for true. A proposer of 0.4.0 then does not repeat the write either, and ignoring
+/// its own limits only lets the newest version win. For 0.4.0; goes in 0.6.0.
+mod as_time_limit {
+    use quorate_core::model::HlcTime;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
+    pub(super) fn serialize<S: Serializer>(is_set: &bool, to: S) -> Result<S::Ok, S::Error> {
+        is_set.then_some(HlcTime(0)).serialize(to)
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<bool, D::Error> {
+        Ok(Option::deserialize(from)? == Some(HlcTime(0)))
+    }
 }
 
 #[cfg(any(debug_assertions, feature = "testing"))]
@@ -212,10 +228,10 @@ impl Change {
         self.updates().iter().filter_map(Update::role).max()
     }
 
-    /// Passes on the reply to this change; `None`: the change is a plain write whose time limit had passed.
+    /// Passes on the reply to this change; `None`: the change is a plain write that has [raced](RACED).
     #[must_use]
-    pub fn in_time(&self, reply: Reply) -> Option<Reply> {
-        (!matches!(self, Self::Plain(_)) || reply != TOO_LATE).then_some(reply)
+    pub fn unless_raced(&self, reply: Reply) -> Option<Reply> {
+        (!matches!(self, Self::Plain(_)) || reply != RACED).then_some(reply)
     }
 
     /// Whether the change runs a script.
@@ -459,8 +475,8 @@ fn transaction_within(
     Reply::Array(replies)
 }
 
-/// How a proposer encodes that the time of a [`PlainWrite`] was over. No plain write has this reply otherwise.
-pub const TOO_LATE: Reply = Reply::NoArray;
+/// How a proposer encodes that a [`PlainWrite`] may have been read and replaced. No plain write has this reply otherwise.
+pub const RACED: Reply = Reply::NoArray;
 const OVERHEAD_BYTES: usize = 32;
 /// The number of short commands that can be evaluated in less than a millisecond.
 const CALLS_AT_ONCE: usize = 128;

@@ -64,7 +64,7 @@ pub use self::acl::{
 };
 pub use self::bounds::Bounds;
 pub use self::call_counts::{CallCounts, CallName, CallTally};
-pub use self::change::{Change, Copied, PlainWrite, TOO_LATE};
+pub use self::change::{Change, Copied, PlainWrite, RACED};
 pub use self::control::acl::AclQuery;
 pub use self::control::connection::{ClientCommand, ClientFilter, ClientType, KillFilter, Replies};
 use self::control::help;
@@ -127,10 +127,10 @@ pub use self::shown_entries::ShownEntries;
 
 pub use self::state::content_version::{Sighting, is_unchanged};
 pub use self::state::decision::{committed_writes, decided_number, writes_so_far};
-pub use self::state::held::{Held, Staged, StepReply, Write, WrittenValue};
+pub use self::state::held::{Held, Staged, StepReply, Write};
 pub use self::state::known::Known;
 pub use self::state::locks::Step;
-pub use self::state::origin::SloppyWrite;
+
 pub use self::state::remote::{Asker, Original};
 pub use self::state::remote::{Lack, RemoteCalls};
 pub use self::state::{Context, State};

@@ -121,13 +121,15 @@ settings! {
     }
 
     "Writes while a home node is down (hinted handoff)" {
-        /// Whether other nodes accept writes for a home node that is down (sloppy quorum): the next
-        /// node in the key's preference list stores the write as a hint and replays it when the home
-        /// node is back. Its acknowledgement counts towards w. Never used at level `linearizable`.
-        pub sloppy: bool = true, like false;
+        /// Whether `GET`, `SET`, `DEL` and `EXPIRE` go through stand-ins when they find no majority of
+        /// the home nodes (sloppy quorum). Reads can then be stale, and writes lost. A partition that
+        /// most home nodes have lost then also keeps its last copy. With either value, a stand-in stores
+        /// the writes that a home node misses as hints, and delivers them later.
+        pub sloppy: bool = false, like true;
 
         /// Sloppy quorums on or off by key prefix; replaces `sloppy`. The longest matching prefix applies.
-        pub keyspace_sloppy: Vec<PrefixRule<bool>> = [], like ["lock:=false"];
+        /// They are on for the prefixes of `keyspace_conflict`, unless a rule here applies.
+        pub keyspace_sloppy: Vec<PrefixRule<bool>> = [], like ["seen:=true"];
 
         /// Local reads on or off by key prefix. They are on for all other keys: a key that is read
         /// repeatedly is answered from this node's memory, and its writes also wait for this node. The

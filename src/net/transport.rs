@@ -447,8 +447,6 @@ mod tests {
                 value: Some(&value),
                 kind: Kind::String,
                 covers: false,
-                origin_age: 0,
-                is_sloppy: false,
             };
             let write = Operation::Write(call::Write {
                 key: ByteSlice::new(b"key"),

@@ -190,7 +190,7 @@ impl NodeContext {
     }
 
     /// Who is there for a key now.
-    pub(crate) fn presence(&self, key: &[u8], is_sloppy: bool) -> Presence {
+    pub(crate) fn presence(&self, key: &[u8], counts_stand_ins: bool) -> Presence {
         let view = Arc::clone(&self.view.borrow());
         let partition = self.hashed(&view, key).partition;
         let now = self.env.clock.now();
@@ -199,7 +199,7 @@ impl NodeContext {
             .replica()
             .is_some_and(|replica| replica.votes(partition, Voting { now, is_other }));
         self.liveness(&view, now.monotonic)
-            .presence(partition, votes, is_sloppy)
+            .presence(partition, votes, counts_stand_ins)
     }
 
     /// Reports each change of the ring to [`Contacts`], for as long as the tasks of the node run.

@@ -8,8 +8,8 @@ use smallvec::SmallVec;
 
 use super::time_point::TimePoint;
 use super::times::{
-    LATE_FACTOR, LATE_MAX, LATE_MIN, NEWS_FOR, NO_VOTE_FOR, PROBED_EVERY, RECONNECTED_WITHIN,
-    SLOW_MAX, SLOW_MIN, UNWATCHED_MAX, absent_after, late_after,
+    LATE_FACTOR, LATE_MAX, LATE_MIN, NEWS_FOR, NO_VOTE_FOR, PROBED_EVERY, SLOW_MAX, SLOW_MIN,
+    UNWATCHED_MAX, absent_after, late_after,
 };
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::ring::View;
@@ -72,17 +72,12 @@ impl<T: TimePoint> Contacts<T> {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
         let since = peer.silent_since.and(peer.watched_since);
-        let silence = since.map_or(took, |since| took.max(now - since));
+
         let is_pause = |time: Duration| time > LATE_MAX.max(peer.latency.p95() * LATE_FACTOR);
         // All requests that a pause has held up count as one sample.
         let is_sample = peer.resumed_at.is_none_or(|at| now - at >= took);
         if since.is_some_and(|since| is_pause(now - since)) {
             peer.resumed_at = Some(now);
-        }
-        if is_pause(silence) {
-            // The pauses between retransmissions double, so other connections may take as long again, or a little longer.
-            let until = now + RECONNECTED_WITHIN.min(2 * silence);
-            peer.just_back_until = peer.just_back_until.max(Some(until));
         }
         if is_sample {
             peer.latency.add(took);
@@ -100,7 +95,7 @@ impl<T: TimePoint> Contacts<T> {
             if !member.reachable && view.is_reachable(member.tag) {
                 let mut peers = self.peers();
                 let peer = peers.entry(member.tag).or_default();
-                peer.just_back_until = Some(now + RECONNECTED_WITHIN);
+
                 // It may be on another machine now.
                 peer.least = None;
             }
@@ -149,13 +144,6 @@ impl<T: TimePoint> Contacts<T> {
         self.peers()
             .get(&peer)
             .is_some_and(|peer| peer.is_silent(now) && !is_asked(peer))
-    }
-
-    /// Whether contact with a peer has resumed so recently that others, which were lost with it, may still follow.
-    pub(super) fn is_just_back(&self, peer: NodeTag, now: T) -> bool {
-        self.peers()
-            .get(&peer)
-            .is_some_and(|peer| peer.just_back_until > Some(now))
     }
 
     /// A peer replied, but the time that it took does not depend on the peer alone and is not recorded.
@@ -325,7 +313,7 @@ struct Peer<T> {
     /// The time until which the peer is not expected to vote.
     votes_from: Option<T>,
     syncs_until: Option<T>,
-    just_back_until: Option<T>,
+
     /// Until then other homes are preferred as proposers.
     avoided_until: Option<T>,
 }
@@ -343,7 +331,7 @@ impl<T> Default for Peer<T> {
             unreachable: None,
             votes_from: None,
             syncs_until: None,
-            just_back_until: None,
+
             avoided_until: None,
         }
     }
@@ -530,24 +518,5 @@ mod tests {
         assert!(contacts.on_unreachable(peer, at(15_000)));
         contacts.on_answer(peer, Duration::from_millis(1), at(15_001));
         assert!(contacts.on_unreachable(peer, at(21_000)));
-    }
-
-    #[test]
-    fn a_peer_is_just_back_for_twice_an_unusual_silence() {
-        let peer = NodeTag(1);
-        let start = START;
-        let millis = Duration::from_millis;
-        for (usual, silence, expected) in
-            [(1, 200, 0), (1, 300, 600), (1, 9_000, 3_000), (300, 400, 0)]
-        {
-            let contacts = Contacts::default();
-            contacts.on_answer(peer, millis(usual), start);
-            let sent = start + RECONNECTED_WITHIN;
-            contacts.on_sent(peer, sent);
-            let back = sent + millis(silence);
-            contacts.on_answer(peer, millis(usual), back);
-            let lasts = (0..10_000).find(|ms| !contacts.is_just_back(peer, back + millis(*ms)));
-            assert_eq!(lasts, Some(expected), "after {silence} ms");
-        }
     }
 }

@@ -26,9 +26,6 @@ pub struct Description {
     pub members: Vec<Member>,
     /// Nodes that hold hints, each with the home that they are for.
     pub hints: Vec<(NodeTag, NodeTag)>,
-    /// Nodes that hold hints of sloppy writes, which updates may miss.
-    #[serde(default)]
-    pub sloppy: Vec<NodeTag>,
     /// The earliest version of the wire format that a member uses.
     pub oldest_peer: u32,
     /// The earliest version that the node works with.

@@ -52,7 +52,8 @@ pub struct KeysReplies {
     need: u8,
     /// For each partition, how many complete homes have replied, and how many homes in all.
     counts: BTreeMap<PartitionId, (u8, u8)>,
-    pages: BTreeMap<PartitionId, Vec<KeysPage>>,
+    /// Each with whether its home is complete.
+    pages: BTreeMap<PartitionId, Vec<(KeysPage, bool)>>,
     bytes: usize,
     /// The first partition that a home has left out, after others that it has listed.
     left_out: Option<PartitionId>,
@@ -78,7 +79,7 @@ pub struct FoundKey {
 pub struct MergedKeys {
     /// The keys, in the order of their hashes.
     pub keys: Vec<FoundKey>,
-    /// Those of the keys that too few homes hold. The others may have evicted them, which only a read can tell.
+    /// The keys that too few complete homes hold. The other homes may have evicted them, which only a read can tell.
     pub doubted: BTreeSet<Bytes>,
     /// The hash up to which the keys are known; `None`: to the end.
     pub until: Option<u64>,
@@ -118,14 +119,17 @@ impl KeysReplies {
             let bytes = |(key, _): &(Bytes, Summary)| key.len() + SUMMARY_BYTES;
             self.bytes += page.entries.iter().map(bytes).sum::<usize>();
             if page != KeysPage::default() {
-                self.pages.entry(*partition).or_default().push(page);
+                self.pages
+                    .entry(*partition)
+                    .or_default()
+                    .push((page, reply.is_complete));
             }
         }
     }
 
     /// Removes what was flushed: a home may have replied before this node knew of the flush.
     pub fn leave_out(&mut self, is_flushed: impl Fn(&[u8], Stamp) -> bool) {
-        for page in self.pages.values_mut().flatten() {
+        for (page, _) in self.pages.values_mut().flatten() {
             page.entries
                 .retain(|(key, held)| !is_flushed(key, held.stamp));
         }
@@ -157,7 +161,7 @@ impl KeysReplies {
             .get(&partition)
             .into_iter()
             .flatten()
-            .flat_map(|page| &page.entries)
+            .flat_map(|(page, _)| &page.entries)
         {
             let count = reports.entry(key).or_default();
             *count = count.saturating_add(1);
@@ -166,18 +170,12 @@ impl KeysReplies {
         keys.iter().all(|found| reports.get(&found.key) == homes)
     }
 
-    /// Whether enough complete homes have replied for a partition. Otherwise keys may be missing.
-    #[must_use]
-    pub fn is_complete(&self, partition: PartitionId) -> bool {
-        self.counts
-            .get(&partition)
-            .is_some_and(|(complete, _)| *complete >= self.need)
-    }
-
-    /// For when no further reply will come: whether enough homes have replied for a partition. Homes
-    /// that are not complete are counted too.
+    /// For when no further reply will come: whether enough complete homes have replied for a partition.
     pub fn check(&self, partition: PartitionId) -> Result<(), QuorumNotMet> {
-        let got = self.counts.get(&partition).map_or_default(|(_, all)| *all);
+        let got = self
+            .counts
+            .get(&partition)
+            .map_or_default(|(complete, _)| *complete);
         if got >= self.need {
             return Ok(());
         }
@@ -197,27 +195,28 @@ impl KeysReplies {
         hash: impl Fn(&[u8]) -> u64,
     ) -> MergedKeys {
         let pages = self.pages.get(&partition).map_or(&[][..], Vec::as_slice);
-        let until = pages.iter().filter_map(|page| page.next).min();
+        let until = pages.iter().filter_map(|(page, _)| page.next).min();
         let mut newest: BTreeMap<(u64, &Bytes), (Summary, u8)> = BTreeMap::new();
-        for (key, held) in pages.iter().flat_map(|page| &page.entries) {
+        let entries = pages.iter().flat_map(|(page, is_complete)| {
+            page.entries.iter().zip(std::iter::repeat(*is_complete))
+        });
+        for ((key, held), is_complete) in entries {
             let hash = hash(key);
             // Not all replies reach this far: it comes with the next page.
             if until.is_some_and(|until| hash > until) {
                 continue;
             }
             let (known, holders) = newest.entry((hash, key)).or_insert((*held, 0));
-            *holders = holders.saturating_add(1);
+            *holders = holders.saturating_add(is_complete.into());
             if rank(known) < rank(held) {
                 *known = *held;
             }
         }
         newest.retain(|_, (held, _)| held.is_live(now));
-        let need = if self.is_complete(partition) {
-            self.need
-        } else {
-            0
-        };
-        let doubted = newest.iter().filter(|(_, (_, holders))| *holders < need);
+
+        let doubted = newest
+            .iter()
+            .filter(|(_, (_, holders))| *holders < self.need);
         MergedKeys {
             doubted: doubted.map(|((_, key), _)| (*key).clone()).collect(),
             keys: newest
@@ -328,13 +327,13 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_homes_count_if_there_are_no_others() {
+    fn incomplete_homes_do_not_count() {
         let mut all = KeysReplies::new(&[P], 2);
         all.on_reply(&[P], reply(&[], None, true));
         let missing = all.check(P).unwrap_err();
         assert_eq!((missing.got, missing.need), (1, 2));
         all.on_reply(&[P], reply(&[], None, false));
-        assert!(!all.is_enough() && all.check(P).is_ok());
+        assert!(!all.is_enough() && all.check(P).is_err());
         // A home whose reply covers fewer partitions is not counted for the rest.
         let both = [P, PartitionId(1)];
         let mut all = KeysReplies::new(&both, 1);

@@ -61,15 +61,15 @@ pub use lease::{
     grants_needed, has_standing_grants, may_serve,
 };
 pub use liveness::{Contact, Liveness, Precedence};
-pub use loss::{PERMIT_AT_HOLDER, PERMIT_AT_VOTER, Survey};
+pub use loss::{EMPTYING_SINCE, PERMIT_AT_HOLDER, PERMIT_AT_VOTER, Survey};
 pub use merge::{
     ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
     Source, reduce,
 };
 pub use nearest::{FinalOdds, HomeDistance, NearestHomes};
 pub use overrides::{Override, Overrides};
-pub use plain::{FirstTry, PlainOp, PlainStep, UpdateEnd};
-pub use presence::{Presence, Standing, needs_synced_homes};
+pub use plain::{FirstTry, PlainStep, UpdateEnd};
+pub use presence::{Presence, Standing};
 pub use proposer::{ProposerChoice, ProposerFacts, ProposerRole, ProposerSearch};
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, replica_count};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};

@@ -82,7 +82,12 @@ impl<T: TimePoint> Liveness<'_, T> {
     }
 
     /// Who is there for a partition. `votes`: whether this node does, if it is a home.
-    pub fn presence(&self, partition: PartitionId, votes: bool, is_sloppy: bool) -> Presence {
+    pub fn presence(
+        &self,
+        partition: PartitionId,
+        votes: bool,
+        counts_stand_ins: bool,
+    ) -> Presence {
         let view = self.view;
         let answers = |node: NodeTag| self.contact(node) >= Contact::Late;
         let standing = |home| {
@@ -95,7 +100,7 @@ impl<T: TimePoint> Liveness<'_, T> {
             })
         };
         let homes = Presence::of(view.homes(partition), view.others(partition), standing);
-        if is_sloppy {
+        if counts_stand_ins {
             homes.with_stand_ins(view.stand_ins(partition).filter(|node| answers(*node)))
         } else {
             homes
@@ -232,14 +237,6 @@ impl<T: TimePoint> Liveness<'_, T> {
             .iter()
             .take_while(|home| **home != self.own);
         before.any(|home| self.contact(*home) == Contact::Prompt)
-    }
-
-    /// Whether all peers among these nodes were out of reach a moment ago. Then it was probably this node that was cut off.
-    /// Its connections come back one by one, and the homes that it still misses are up and may have taken writes.
-    pub fn is_reconnecting(&self, replied: impl Iterator<Item = NodeTag>) -> bool {
-        let mut peers = replied.filter(|node| *node != self.own).peekable();
-        peers.peek().is_some()
-            && peers.all(|peer| !self.is_up(peer) || self.contacts.is_just_back(peer, self.now))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::model::{HlcTime, NodeTag, PartitionId, majority};
-use quorate_core::ring::{Emptied, FORCED_AHEAD, RingMember, RingRecord, View};
+use quorate_core::ring::{Emptied, FORCED_AHEAD, MemberState, RingMember, RingRecord, View};
 use quorate_core::wire::NodeCensus;
 
 /// How long a permit lasts, from the request for it.
@@ -13,7 +13,10 @@ pub const PERMIT_AT_HOLDER: Duration = Duration::from_secs(5);
 /// How long others honour a permit. The difference allows for clock rates that are 20 % apart, and for read leases.
 pub const PERMIT_AT_VOTER: Duration = Duration::from_millis(6_500);
 
-/// What the leading node knows of a ring that continues.
+/// The first wire version whose members empty partitions in a ring that waits for lost members. For 0.4.0; goes in 0.6.0.
+pub const EMPTYING_SINCE: u32 = 17;
+
+/// What the leading node knows of the ring.
 #[derive(Debug)]
 pub struct Survey<'a> {
     /// The present epoch.
@@ -42,7 +45,7 @@ impl Survey<'_> {
                 .count()
                 < need.min(homes.len())
         };
-        !self.has_majority(self.record, |_| true)
+        !self.has_voters()
             || self.view.params().partitions.all().any(|partition| {
                 is_short(self.view.homes(partition))
                     || self.view.others(partition).is_some_and(is_short)
@@ -54,14 +57,14 @@ impl Survey<'_> {
     #[must_use]
     pub fn is_unanimous(&self) -> bool {
         self.is_everyone
-            && !self.has_majority(self.record, |_| true)
+            && !self.has_voters()
             && self.absent().all(|node| self.lost.contains(&node))
     }
 
     /// The closed epoch, if the ring could reopen at once.
     #[must_use]
     pub fn closing(&self) -> Option<RingRecord> {
-        let may_decide = self.has_majority(self.record, |_| true) || self.is_unanimous();
+        let may_decide = self.has_voters() || self.is_unanimous();
         (may_decide
             && self.is_shut()
             && self.has_majority(&self.without(&self.lost, HlcTime(0)), |_| true))
@@ -94,10 +97,14 @@ impl Survey<'_> {
                 .filter(|partition| self.lacks_copies(*partition))
                 .collect(),
         };
-        let mut next = self
+        let next = self
             .record
             .reopen(|node| lost.contains(&node), emptied)
             .or_with(self.spare.iter().cloned());
+        self.with_disks(next)
+    }
+
+    fn with_disks(&self, mut next: RingRecord) -> RingRecord {
         for member in &mut next.members {
             member.disk = self
                 .present
@@ -105,6 +112,62 @@ impl Survey<'_> {
                 .map_or(member.disk, |census| census.disk);
         }
         next
+    }
+
+    /// In a ring that waits for lost members: the partitions whose homes are all present, but too few nodes have a copy. The
+    /// last one may have missed a write.
+    #[must_use]
+    pub fn forgotten(&self) -> BTreeSet<PartitionId> {
+        let n = usize::from(self.view.params().n);
+        let is_removed = |home: &NodeTag| {
+            !self.present.contains_key(home)
+                && self
+                    .view
+                    .member(*home)
+                    .is_some_and(|member| member.state == MemberState::Leaving)
+        };
+        let is_forgotten = |partition: &PartitionId| {
+            let homes = Vec::from_iter(
+                self.view
+                    .homes(*partition)
+                    .iter()
+                    .filter(|home| !is_removed(home)),
+            );
+            let copies = self
+                .present
+                .values()
+                .filter(|census| census.has(*partition))
+                .count();
+            // As many as a home copies from.
+            let least = (n + 1 - majority(n))
+                .min(homes.len().saturating_sub(1))
+                .max(1);
+            n > 1 && copies < least && homes.iter().all(|home| self.present.contains_key(home))
+        };
+        self.view
+            .params()
+            .partitions
+            .all()
+            .filter(is_forgotten)
+            .collect()
+    }
+
+    /// The epoch in which these partitions begin empty. `None`: neither most voters nor all members can decide it. `clock` must
+    /// be later than those of all present nodes.
+    #[must_use]
+    pub fn emptying(
+        &self,
+        clock: HlcTime,
+        partitions: BTreeSet<PartitionId>,
+    ) -> Option<RingRecord> {
+        (self.has_voters() || self.absent().next().is_none())
+            .then(|| self.with_disks(self.record.emptying(clock, partitions)))
+    }
+
+    /// Whether most voters are present, and remember their votes.
+    #[must_use]
+    pub fn has_voters(&self) -> bool {
+        self.has_majority(self.record, |_| true)
     }
 
     /// Whether an acknowledged write may be on none of the replicas that are left, even if all absent members are complete.
@@ -186,7 +249,7 @@ impl Survey<'_> {
 mod tests {
     use super::*;
 
-    use quorate_core::ring::{Member, MemberState, Phase, RingParams, Role};
+    use quorate_core::ring::{Member, Phase, RingParams, Role};
 
     /// A ring in which all members are present and complete.
     fn with_survey(size: usize, test: impl FnOnce(Survey<'_>, &[NodeTag])) {
@@ -282,6 +345,29 @@ mod tests {
             assert_eq!(survey.closing(), None);
             survey.is_everyone = true;
             assert!(survey.closing().is_some());
+        });
+    }
+
+    #[test]
+    fn a_ring_that_waits_empties_what_most_homes_have_forgotten_once_all_are_present() {
+        with_survey(3, |mut survey, two| {
+            for (home, count) in two.iter().zip([0, 16]) {
+                let census = survey.present.get_mut(home).unwrap();
+                census.sources.clear();
+                census.disk = 2;
+                assert_eq!(survey.forgotten().len(), count);
+            }
+            let record = survey.record.continuing(false);
+            let waiting = Survey {
+                record: &record,
+                ..survey
+            };
+            assert!(!waiting.has_voters());
+            let next = waiting.emptying(HlcTime(9), waiting.forgotten()).unwrap();
+            assert!(!next.continues() && next.begins_empty(PartitionId(0)));
+            let mut survey = waiting;
+            survey.present.remove(&two[0]);
+            assert!(survey.forgotten().is_empty());
         });
     }
 

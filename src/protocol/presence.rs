@@ -2,7 +2,7 @@
 
 use super::quorum::{QuorumNotMet, other_side_counts};
 use crate::quorum::replica_count;
-use quorate_core::model::{Level, majority};
+use quorate_core::model::majority;
 
 /// What can be expected of a home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,16 +104,10 @@ impl Presence {
         self.answering < self.homes && self.voting < self.answering && !self.has_voters()
     }
 
-    /// Whether a quorum is possible if stand-ins and syncing homes count.
-    #[must_use]
-    pub(crate) fn has_sloppy_quorum(self) -> bool {
-        self.answering + self.stand_ins >= self.majority()
-    }
-
-    /// Whether there is a quorum only with stand-ins.
+    /// Whether there is a quorum only if stand-ins or syncing homes count.
     #[must_use]
     pub(crate) fn needs_stand_ins(self) -> bool {
-        self.answering < self.majority() && self.has_sloppy_quorum()
+        !self.has_voters() && self.answering + self.stand_ins >= self.majority()
     }
 
     /// Whether a home is away for which a stand-in can store a hint.
@@ -127,13 +121,6 @@ impl Presence {
     }
 }
 
-/// Whether a read must fail rather than count a home that is syncing. Like a stand-in, such a home may know nothing of the
-/// last write.
-#[must_use]
-pub const fn needs_synced_homes(level: Level, is_sloppy: bool) -> bool {
-    !is_sloppy && matches!(level, Level::Quorum | Level::All | Level::Linearizable)
-}
-
 #[cfg(test)]
 mod tests {
     use std::convert::identity;
@@ -144,18 +131,17 @@ mod tests {
     #[test]
     fn stand_ins_make_a_quorum_but_do_not_vote() {
         for (homes, stand_ins, expected) in [
-            ([Votes, Votes, Votes], 2, "voters quorum"),
-            ([Votes, Votes, Away], 2, "voters quorum hints"),
-            ([Votes, Abstains, Away], 0, "quorum stalled"),
-            ([Votes, Abstains, Abstains], 0, "quorum"),
-            ([Votes, Away, Away], 1, "quorum stand-ins hints"),
+            ([Votes, Votes, Votes], 2, "voters"),
+            ([Votes, Votes, Away], 2, "voters hints"),
+            ([Votes, Abstains, Away], 0, "stand-ins stalled"),
+            ([Votes, Abstains, Abstains], 0, "stand-ins"),
+            ([Votes, Away, Away], 1, "stand-ins hints"),
             ([Votes, Away, Away], 0, ""),
             ([Away, Away, Away], 1, "hints"),
         ] {
             let presence = Presence::of(&homes, None, identity).with_stand_ins(0..stand_ins);
             let found = [
                 presence.has_voters().then_some("voters"),
-                presence.has_sloppy_quorum().then_some("quorum"),
                 presence.needs_stand_ins().then_some("stand-ins"),
                 presence.takes_hints().then_some("hints"),
                 presence.is_stalled().then_some("stalled"),

@@ -15,16 +15,16 @@ use quorate_core::model::Level;
 /// | `Transaction` | commands on several keys | the keys are locked, and changed together | |
 /// | `Merge` | a mergeable value | the states of the homes are merged, and a delta is sent back | |
 /// | `SingleNode` | any other request on a node that is alone | it runs on the store at once | any route below |
-/// | `Update` | an atomic update, or a linearizable write | the homes decide it by consensus | `Transaction`, for a script |
+/// | `Update` | an atomic update | the homes decide it by consensus | `Transaction`, for a script |
 /// | `Lease` | a read at level `quorum` or `one` | this node answers under a lease or a standing grant | `Quorum` |
-/// | `AsUpdate` | a delete, a change of expiry, or a write to a contended key | as `Update`, but it gives up early | `StandIns`, `WriteBack` |
+/// | `AsUpdate` | a delete, a change of expiry, or a write to a contended key | as `Update`, and homes that are down get hints | `StandIns`, `WriteBack` |
 /// | `Quorum` | any other read or write | it is sent to the homes once; a final answer of the nearest one ends a read | `AsUpdate`, `Shared` |
 ///
 /// Two routes are never the first:
 ///
 /// | route | for | what happens | may continue with |
 /// | --- | --- | --- | --- |
-/// | `StandIns` | a request that no majority of the homes can decide | the newest version wins, and stand-ins count | `Update` |
+/// | `StandIns` | a sloppy request that no majority of the homes can decide | the newest version wins, and stand-ins count | `Update` |
 /// | `WriteBack` | a decided write that more homes must hold | its record goes to all homes, or their stand-ins | |
 ///
 /// A write that a later write of its pipeline has replaced takes `Shared` too.
@@ -135,9 +135,7 @@ impl Route {
             _ if facts.is_mergeable => Self::Merge,
             _ if facts.is_alone => Self::SingleNode,
             RequestKind::Update => Self::Update,
-            Write | ContendedWrite | DependentWrite if facts.level == Level::Linearizable => {
-                Self::Update
-            }
+
             Read if facts.may_have_lease && takes_leases => Self::Lease,
             ContendedWrite | DependentWrite => {
                 if needs_majority() {
@@ -195,12 +193,12 @@ mod tests {
             (Read, Level::Linearizable, true, Route::Quorum),
             (HomeRead, Level::Quorum, true, Route::Quorum),
             (Write, Level::Quorum, true, Route::Quorum),
-            (Write, Level::Linearizable, true, Route::Update),
+            (Write, Level::Linearizable, true, Route::Quorum),
             (ContendedWrite, Level::Quorum, true, Route::AsUpdate),
             (ContendedWrite, Level::One, false, Route::Quorum),
             (DependentWrite, Level::All, true, Route::AsUpdate),
             (DependentWrite, Level::One, false, Route::Quorum),
-            (DependentWrite, Level::Linearizable, true, Route::Update),
+            (DependentWrite, Level::Linearizable, true, Route::AsUpdate),
             (Update, Level::One, false, Route::Update),
         ] {
             let facts = RouteFacts {

@@ -87,7 +87,5 @@ pub const CUT_OFF_FOR: Duration = Duration::from_millis(100);
 pub(crate) const NO_VOTE_FOR: Duration = Duration::from_secs(1);
 /// A peer that was not asked for longer may have been back meanwhile.
 pub(crate) const UNWATCHED_MAX: Duration = Duration::from_secs(1);
-/// When the network is back, a node has dialled all peers within two seconds, and gossip takes up to one more.
-pub(crate) const RECONNECTED_WITHIN: Duration = Duration::from_secs(3);
 /// A node that restarts or resumes is connected and seen again well within this time. Until then, retries may help.
 pub(crate) const NEWS_FOR: Duration = Duration::from_secs(5);

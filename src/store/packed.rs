@@ -6,9 +6,9 @@
 //!
 //! ```text
 //! flags 1 | key length - 1: 1, or 2 if long | value length 2, if short
-//!         | kind 1, unless it is a string without an origin | checksum 4
+//!         | kind 1, unless it is a string | checksum 4
 //!         | value version 16 | expires at 8, if any | expiry version 16, if it differs
-//!         | age of the origin 8, if the top bit of the kind is set | key | value
+//!         | key | value
 //! ```
 //!
 //! The checksum detects records that a memory fault has altered (Bairavasundaram et al., *An Analysis
@@ -133,18 +133,12 @@ impl<'a> Packed<'a> {
             value: self.is_value().then(|| &self.bytes[self.head.value_at..]),
             kind: self.kind(),
             covers: self.has(COVERS),
-            origin_age: if self.kind_byte() & HAS_ORIGIN == 0 {
-                0
-            } else {
-                self.u64_at(self.head.key_at - ORIGIN_BYTES)
-            },
-            is_sloppy: false,
         }
     }
 
     #[inline]
     pub(super) fn kind(self) -> Kind {
-        let number = usize::from(self.kind_byte() & !HAS_ORIGIN);
+        let number = usize::from(self.kind_byte());
         Kind::ALL.get(number).copied().unwrap_or_default()
     }
 
@@ -483,14 +477,12 @@ impl Head {
         } else if flags & IS_TOMBSTONE != 0 {
             value_len = Some(0);
         }
-        let mut kind = 0;
         if flags & HAS_KIND != 0 {
-            kind = bytes[at];
             at += KIND_BYTES;
         }
         let check_at = at;
         let version_at = check_at + CHECKSUM_BYTES;
-        let key_at = version_at + stamp_bytes(flags, kind);
+        let key_at = version_at + stamp_bytes(flags);
         let value_at = key_at + key_len;
         // A value that is not short extends to the end of the allocation.
         let end = value_len.map_or(bytes.len(), |len| value_at + len);
@@ -541,7 +533,7 @@ impl Layout {
             flags |= COVERS;
         }
         let mut lengths = 1;
-        let kind = record.kind as u8 | if record.origin_age > 0 { HAS_ORIGIN } else { 0 };
+        let kind = record.kind as u8;
         if kind != 0 {
             flags |= HAS_KIND;
             lengths += KIND_BYTES;
@@ -557,7 +549,7 @@ impl Layout {
         Self {
             flags,
             kind,
-            total: 1 + lengths + CHECKSUM_BYTES + stamp_bytes(flags, kind) + key.len() + value_len,
+            total: 1 + lengths + CHECKSUM_BYTES + stamp_bytes(flags) + key.len() + value_len,
         }
     }
 
@@ -641,9 +633,6 @@ impl Layout {
             put(record.expiry.version.hlc.0);
             put(record.expiry.version.node.0);
         }
-        if self.kind & HAS_ORIGIN != 0 {
-            put(record.origin_age);
-        }
     }
 }
 
@@ -675,19 +664,14 @@ const fn body_check(body_hash: u64) -> [u8; CHECKSUM_BYTES - 1] {
     [a, b, c]
 }
 
-const fn stamp_bytes(flags: u8, kind: u8) -> usize {
+const fn stamp_bytes(flags: u8) -> usize {
     let expiry = if flags & HAS_EXPIRY != 0 { 8 } else { 0 };
     let expiry_version = if flags & HAS_EXPIRY_VERSION != 0 {
         VERSION_BYTES
     } else {
         0
     };
-    let origin = if kind & HAS_ORIGIN != 0 {
-        ORIGIN_BYTES
-    } else {
-        0
-    };
-    VERSION_BYTES + expiry + expiry_version + origin
+    VERSION_BYTES + expiry + expiry_version
 }
 
 const IS_TOMBSTONE: u8 = 1;
@@ -698,14 +682,11 @@ const HAS_SHORT_VALUE: u8 = 16;
 const IS_DEAD: u8 = 32;
 const COVERS: u8 = 64;
 const HAS_KIND: u8 = 128;
-/// In the byte of the kind.
-const HAS_ORIGIN: u8 = 128;
 
 /// A part of a value that is hashed while it is still in the processor's cache.
 const PART_BYTES: usize = 128 * 1024;
 const VERSION_BYTES: usize = 16;
 const KIND_BYTES: usize = 1;
-const ORIGIN_BYTES: usize = 8;
 const VALUE_LENGTH_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 4;
 /// Flags, the length of the key, the checksum, a version, a key of one byte.
@@ -792,8 +773,6 @@ mod tests {
                     body,
                     kind: Kind::ALL[usize::try_from(hlc % 5).unwrap()],
                     covers: at.is_some(),
-                    origin_age: at.unwrap_or(0),
-                    is_sloppy: false,
                 }
             })
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! flags 1 | kind 1 | uses 1 | key length 4 | value length 4 | version 16
-//!         | expires at 8, if any | expiry version 16, if it differs | age of the origin 8, if any | key | value
+//!         | expires at 8, if any | expiry version 16, if it differs | 8 unused, if flag 16 is set | key | value
 //! ```
 
 use bytes::{Buf, BufMut};
@@ -37,7 +37,6 @@ impl<'a> SavedRecord<'a> {
             record.covers,
             expiry.at.is_some(),
             expiry.version != record.version,
-            record.origin_age > 0,
         ];
         out.put_slice(&[
             flags
@@ -57,16 +56,14 @@ impl<'a> SavedRecord<'a> {
         if expiry.version != record.version {
             put_version(expiry.version, out);
         }
-        if record.origin_age > 0 {
-            out.put_u64_le(record.origin_age);
-        }
+
         out.put_slice(key);
     }
 
     /// Takes a record from the start of these bytes. `None`: they are malformed.
     pub fn read(rest: &mut &'a [u8]) -> Option<Self> {
         let [flags, kind, uses] = rest.split_off(..3)?.try_into().ok()?;
-        let [has_value, covers, expires, has_expiry_version, has_origin] =
+        let [has_value, covers, expires, has_expiry_version, has_unused] =
             [1, 2, 4, 8, 16].map(|flag| flags & flag != 0);
         let key_bytes = rest.try_get_u32_le().ok()?;
         let value_bytes = rest.try_get_u32_le().ok()?;
@@ -83,11 +80,10 @@ impl<'a> SavedRecord<'a> {
                 version
             },
         };
-        let origin_age = if has_origin {
-            rest.try_get_u64_le().ok()?
-        } else {
-            0
-        };
+        if has_unused {
+            // Releases up to 0.4.0 have stored the age of a value here.
+            rest.try_get_u64_le().ok()?;
+        }
         let key = rest.split_off(..key_bytes as usize)?;
         let value = rest.split_off(..value_bytes as usize)?;
         let record = RecordRef {
@@ -96,8 +92,6 @@ impl<'a> SavedRecord<'a> {
             value: has_value.then_some(value),
             kind: *Kind::ALL.get(usize::from(kind))?,
             covers,
-            origin_age,
-            is_sloppy: false,
         };
         Some(Self { key, record, uses })
     }

@@ -85,13 +85,15 @@ async fn a_write_that_reached_fewer_than_w_fails_and_reads_never_go_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_linearizable_write_without_a_majority_changes_nothing() {
+async fn a_linearizable_delete_without_a_majority_changes_nothing() {
     let ring = Ring::new(3, 2, 2);
     ring.set(0, "old").await;
     settle().await;
     let first = ring.first_home();
     ring.isolate(first);
-    let outcome = ring.run_at(Level::Linearizable, first, set("new")).await;
+    let outcome = ring
+        .run_at(Level::Linearizable, first, Action::Delete)
+        .await;
     let Outcome::Failed(error @ RequestError::Update(UpdateError::NotApplied(_))) = outcome else {
         panic!("{outcome:?}")
     };

@@ -49,6 +49,13 @@ async fn burst(ring: &Ring, home: usize) {
 async fn a_write_outlasts_a_burst_of_other_writes_while_a_home_is_down() {
     let ring = Ring::new(3, 2, 2);
     ring.isolate(2);
+    // The silent home may have made a majority for it. The next write does not ask that home.
+    let ((), outcome) = tokio::join!(burst(&ring, 1), ring.set(0, "first"));
+    assert_eq!(
+        outcome,
+        Outcome::Failed(RequestError::Update(UpdateError::Raced))
+    );
+    assert_ne!(ring.get(1).await, value("first"));
     let ((), outcome) = tokio::join!(burst(&ring, 1), ring.set(0, "last"));
     assert_eq!(outcome, Outcome::Written);
     assert_eq!(ring.get(1).await, value("last"));

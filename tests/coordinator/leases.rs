@@ -224,6 +224,10 @@ async fn a_restarted_home_does_not_vouch_for_grants_that_it_has_forgotten() {
     let mut leased = leased.cut_off();
     leased.ring.is_sloppy = false;
     leased.ring.restart(leased.grantors[0], None);
+    let restarted = &leased.ring.nodes[leased.grantors[0]];
+    restarted
+        .replica
+        .set_complete(leased.ring.key().partition, true, Millis(0));
     assert_eq!(leased.ring.set(leased.third, "new").await, Outcome::Written);
     assert!(!leased.has_copy());
 }

@@ -1,5 +1,6 @@
 //! Requests through a node that cannot reach a majority of a key's homes, or does not know them yet.
 
+use quorate::command::{Change, Reply};
 use quorate::ring::Phase;
 
 use super::*;
@@ -20,14 +21,16 @@ async fn an_update_waits_only_for_homes_that_were_reachable_a_moment_ago() {
         tokio::time::sleep(Duration::from_millis(400)).await;
         node.view.send_replace(Arc::clone(&ring.view));
     };
-    let written = ring.run_at(Level::Linearizable, 0, write("new"));
+    let written = ring.run(0, Action::Update(Change::of("SETNX key new")));
     let (outcome, ()) = tokio::join!(written, back);
-    assert_eq!(outcome, Outcome::Written);
+    assert_eq!(outcome, Outcome::Updated(Reply::Integer(1)));
 
     node.view.send_replace(alone);
     tokio::time::sleep(Duration::from_secs(6)).await;
     let begun = SystemClock.monotonic();
-    let outcome = ring.run_at(Level::Linearizable, 0, write("never")).await;
+    let outcome = ring
+        .run(0, Action::Update(Change::of("APPEND key never")))
+        .await;
     let Outcome::Failed(RequestError::Update(UpdateError::NotApplied(why))) = outcome else {
         panic!("{outcome:?}")
     };
@@ -63,8 +66,4 @@ async fn a_write_that_former_homes_refuse_is_repeated_at_once() {
         "one round trip in virtual time, and two as an update"
     );
     assert_eq!(ring.get(leaver).await, Some(Bytes::from_static(b"new")));
-}
-
-fn write(text: &'static str) -> Action {
-    Action::set(Bytes::from_static(text.as_bytes()), None)
 }

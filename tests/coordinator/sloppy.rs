@@ -90,12 +90,8 @@ impl Away {
             let homes = node.handoff.summaries().into_keys();
             homes.map(|home| (node.tag, home)).collect::<Vec<_>>()
         });
-        let sloppy = self
-            .ring
-            .nodes
-            .iter()
-            .filter(|node| node.handoff.has_sloppy());
-        let owed = Arc::new(Owed::new(held).with_sloppy(sloppy.map(|node| node.tag).collect()));
+
+        let owed = Arc::new(Owed::new(held));
         for node in &self.ring.nodes {
             node.owed.send_replace(Arc::clone(&owed));
         }
@@ -144,29 +140,23 @@ async fn no_write_fails_when_a_home_is_unreachable_whether_or_not_that_is_known(
 }
 
 #[tokio::test(start_paused = true)]
-async fn there_are_no_stand_ins_for_strict_quorums_and_linearizable_writes() {
-    let mut away = Away::new(2, 3);
-    away.cut_off(away.homes[1], true);
-    away.ring.is_sloppy = false;
-    let refused = away.ring.set(away.homes[0], "v").await;
-    std::assert_matches!(
-        refused,
-        Outcome::Failed(RequestError::Write(QuorumNotMet {
-            need: 3,
-            got: 2,
-            ..
-        }))
-    );
-    away.ring.is_sloppy = true;
-    away.cut_off(away.homes[2], true);
-    let value = Bytes::from_static(b"v");
-    let set = Action::set(value, None);
-    let refused = away.ring.run_at(Level::Linearizable, away.homes[0], set);
-    std::assert_matches!(
-        refused.await,
-        Outcome::Failed(RequestError::Update(UpdateError::NotApplied(_)))
-    );
-    assert_eq!(away.hints(), 0);
+async fn stand_ins_make_no_majority_for_strict_quorums_and_linearizable_writes() {
+    for (is_sloppy, level) in [(false, Level::Quorum), (true, Level::Linearizable)] {
+        let mut away = Away::new(2, 3);
+        away.ring.is_sloppy = is_sloppy;
+        away.cut_off(away.homes[1], true);
+        assert_eq!(away.ring.set(away.homes[0], "v").await, Outcome::Written);
+        assert_eq!(away.hints(), 1);
+        away.cut_off(away.homes[2], true);
+        let refused = away
+            .ring
+            .run_at(level, away.homes[0], Action::set("w".into(), None));
+        std::assert_matches!(
+            refused.await,
+            Outcome::Failed(RequestError::Write(QuorumNotMet { got: 1, .. }))
+        );
+        assert_eq!(away.hints(), 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -424,8 +414,15 @@ async fn plain_writes_succeed_in_time_without_a_majority_of_the_homes() {
                 !is_known || gone.iter().all(|home| away.ring.nodes[*home].id != *id)
             });
             let begun = SystemClock.monotonic();
+            // An update has to time out first.
+            let is_tried = !is_known && outcome != Outcome::Written;
             assert_eq!(away.ring.run(node, action).await, outcome);
-            assert!(begun.elapsed() < Duration::from_millis(700), "{outcome:?}");
+            let limit = Duration::from_millis(if is_tried { 1_700 } else { 700 });
+            assert!(
+                begun.elapsed() < limit,
+                "{outcome:?}: {:?}",
+                begun.elapsed()
+            );
             gone.iter().for_each(|home| away.reconnect(*home));
             away.wait_until_replayed().await;
             assert_eq!(away.ring.get(gone[0]).await, left);
@@ -470,22 +467,11 @@ async fn a_delete_by_consensus_leaves_a_hint_for_a_home_that_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_reconnects_to_stand_ins_first_waits_for_a_home() {
-    let away = Away::new(2, 2);
+async fn a_node_that_reaches_only_stand_ins_gets_an_old_value_only_if_it_is_sloppy() {
+    let mut away = Away::new(2, 2);
     let node = away.miss_update().await;
     away.let_reach(node, &away.stand_ins);
-    let (read, ()) = tokio::join!(away.ring.get(node), async {
-        tokio::time::sleep(Duration::from_millis(150)).await;
-        away.reconnect(node);
-    });
-    assert_eq!(read, value("new"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn stand_ins_count_again_if_no_home_follows_them() {
-    let away = Away::new(2, 2);
-    let node = away.miss_update().await;
-    away.let_reach(node, &away.stand_ins);
+    away.ring.is_sloppy = false;
     let missed = QuorumNotMet {
         need: 2,
         got: 1,
@@ -495,7 +481,7 @@ async fn stand_ins_count_again_if_no_home_follows_them() {
         away.ring.run(node, Action::Get).await,
         Outcome::Failed(RequestError::Read(missed))
     );
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    away.ring.is_sloppy = true;
     assert_eq!(away.ring.get(node).await, value("old"));
     let reads = &away.ring.nodes[node].coordinator.stats().sloppy_reads;
     assert_eq!(reads.load(Ordering::Relaxed), 1);

@@ -130,17 +130,16 @@ def applications(page, network, _args):
     # Five members come first, so that the proxy has port 7379.
     machine.dev("--proxies 1 --resp-port 7374")
 
-    def check(command, settings):
-        """All that the application leaves behind is kept and protected, but for its one cached value."""
-        scenarios.check_settings(machine, settings)
+    def check(command, settings=None):
+        """All that the application leaves behind is kept, but for its one cached value."""
+        if settings:
+            scenarios.check_settings(machine, settings)
         machine.run(command)
-        rules = tomllib.loads(settings.text)
-        prefixes = tuple(rule.removesuffix("=false") for rule in rules["keyspace_sloppy"])
         kept, cached = (machine.run(f"redis-cli -p 7379 -n {database} keys '*'").split() for database in (0, 1))
         machine.run("redis-cli -p 7379 flushall")
-        assert kept and all(key.startswith(prefixes) and "evictable" not in key for key in kept), kept
-        assert all("evictable" in key and not key.startswith(prefixes) for key in cached), cached
-        assert rules.get("cache") == ([1] if cached else None)
+        assert kept and all("evictable" not in key for key in kept), kept
+        assert all("evictable" in key for key in cached), cached
+        assert (settings and tomllib.loads(settings.text)["cache"]) == ([1] if cached else None)
 
     recipe, settings = page.under("WordPress")
     scenarios.check_settings(machine, settings)
@@ -153,5 +152,5 @@ def applications(page, network, _args):
     check(f"{page.quoted('REDIS_URL=')} ruby {machine.write('site.rb', RAILS.replace('RECIPE', recipe.text))}", settings)
     recipe, settings = page.under("Laravel")
     check(f"php {machine.write('site.php', LARAVEL.replace('RECIPE', recipe.text))}", settings)
-    recipe, settings = page.under("BullMQ")
-    check(f"node {machine.write('site.mjs', recipe.text + BULLMQ)}", settings)
+    [recipe] = page.under("BullMQ")
+    check(f"node {machine.write('site.mjs', recipe.text + BULLMQ)}")

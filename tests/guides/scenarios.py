@@ -181,9 +181,8 @@ def coming_from_redis(page, network, _args):
 
 def commands(page, network, _args):
     machine = network.machine()
-    locks, protection = page.under("Counters and locks")
-    [queues], [streams] = page.under("Queues"), page.under("Streams")
-    dev_with(machine, protection, queues)
+    [locks], [streams] = page.under("Counters and locks"), page.under("Streams")
+    dev_with(machine)
     assert machine.run("redis-cli -p 7379", locks.text).split() == ["1", "OK", "1"]
     entry, *replies = machine.run("redis-cli -p 7380", streams.text).split()
     # The ID in the guide is an example, so nothing is acknowledged.

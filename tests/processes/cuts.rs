@@ -9,14 +9,13 @@ use support::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, skipped};
 
 #[test]
 #[ignore = "slow: starts a cluster"]
-fn an_update_across_a_split_undoes_no_write() {
-    in_namespace("cuts::an_update_across_a_split_undoes_no_write", || {
+fn a_split_gives_no_wrong_answer() {
+    in_namespace("cuts::a_split_gives_no_wrong_answer", || {
         let cluster = Cluster::start(5, &[FEW_PARTITIONS]);
-        let mut smaller = cluster.connect(0);
-        let mut larger = cluster.connect(2);
-        for command in ["SET s@ ann", "SET k@ old", "HSET h@ user ann", "SET c@ 100"] {
+        let mut sides = [0, 2].map(|node| cluster.connect(node));
+        for command in ["SET s@ ann", "SET c@ 100"] {
             assert!(
-                on_keys(&mut larger, command).iter().all(Result::is_ok),
+                on_keys(&mut sides[1], command).iter().all(Result::is_ok),
                 "{command}"
             );
         }
@@ -31,35 +30,29 @@ fn an_update_across_a_split_undoes_no_write() {
                     <= 3
             })
         });
-        for command in ["DEL s@", "SET k@ new", "DEL h@", "SET c@ 0"] {
-            assert!(
-                on_keys(&mut larger, command).iter().all(Result::is_ok),
-                "{command}"
-            );
+        let [smaller, larger] = &mut sides;
+        let deleted = on_keys(larger, "DEL s@");
+        assert!(deleted.contains(&Ok(Value::Int(1))) && deleted.iter().any(Result::is_err));
+        for (deleted, read) in deleted.iter().zip(on_keys(smaller, "GET s@")) {
+            assert!(deleted.is_err() || read.is_err(), "{read:?}");
         }
-        for command in ["EXPIRE s@ 3600", "EXPIRE k@ 3600", "HSET h@ seen 1"] {
-            assert!(
-                on_keys(&mut smaller, command).contains(&Ok(Value::Int(1))),
-                "{command}"
-            );
-        }
-        assert!(on_keys(&mut smaller, "INCR c@").contains(&Ok(Value::Int(101))));
+        let set = on_keys(larger, "SET c@ 0");
+        let counted = on_keys(smaller, "INCR c@");
         run("nft", &["delete table ip cuts"]);
-        eventually("the hints are delivered", PATIENCE, || {
-            cluster.settled()
-                && (0..5).all(|node| cluster.metric(node, "quorate_hints_held") == Some(0))
-        });
-        for (command, expected) in [
-            ("GET s@", Value::Nil),
-            ("GET k@", bulk("new")),
-            ("HLEN h@", Value::Int(0)),
-            ("GET c@", bulk("0")),
-        ] {
-            for client in [&mut smaller, &mut larger] {
-                let wrong = on_keys(client, command)
-                    .into_iter()
-                    .filter(|reply| reply.as_ref() != Ok(&expected));
-                assert_eq!(Vec::from_iter(wrong), [], "{command}");
+        eventually("it is whole", PATIENCE, || cluster.settled());
+        for client in [smaller, larger] {
+            for (key, read) in on_keys(client, "GET c@").into_iter().enumerate() {
+                match (&set[key], &counted[key]) {
+                    (Ok(_), Err(_)) => assert_eq!(read, Ok(bulk("0"))),
+                    // The `SET` may still have taken effect.
+                    (Err(_), _) => assert!(
+                        ["0", "100", "101"]
+                            .map(|text| Ok(bulk(text)))
+                            .contains(&read),
+                        "{read:?}"
+                    ),
+                    (Ok(_), Ok(count)) => panic!("both sides have changed key {key}: {count:?}"),
+                }
             }
         }
     });

@@ -402,7 +402,7 @@ fn bits_of_a_long_string_are_set_within_the_limit() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_stand_in_stores_and_delivers_a_long_string_within_the_limit() {
-    let cluster = Cluster::start(4, &LONG_STRING_SETTINGS);
+    let cluster = Cluster::start(4, &[&LONG_STRING_SETTINGS[..], &["sloppy=true"]].concat());
     let () = cluster.connect(0).set("bloom", "").unwrap();
     let holds = |node: &usize| cluster.metric(*node, "quorate_store_keys") == Some(1);
     eventually("all homes have it", PATIENCE, || {

@@ -7,9 +7,11 @@ use std::time::Duration;
 use redis::{Commands, RedisResult};
 use support::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal};
 
-/// Five nodes, three copies, all of which must acknowledge a write.
+/// Three copies, all of which must acknowledge a write.
+const SETTINGS: [&str; 5] = ["n=3", "r=2", "w=3", FEW_PARTITIONS, LOAD_TIMEOUT];
+
 fn cluster() -> Cluster {
-    Cluster::start_for_load(5, &["n=3", "r=2", "w=3", FEW_PARTITIONS, LOAD_TIMEOUT])
+    Cluster::start_for_load(5, &SETTINGS)
 }
 
 fn hints(cluster: &Cluster, node: usize) -> Option<u64> {
@@ -189,7 +191,7 @@ fn a_process_that_takes_over_has_the_hints_and_replays_them() {
 #[test]
 #[ignore = "slow: real processes"]
 fn no_write_is_lost_when_two_of_five_are_unreachable_and_a_stand_in_is_killed() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::start_for_load(5, &[&SETTINGS[..], &["sloppy=true"]].concat());
     let left = [0, 1, 4];
     // Earlier writes have only their three copies in memory, and three nodes are about to lose their data.
     let first = AtomicU64::new(0);

@@ -227,38 +227,12 @@ pub(crate) enum Breakage {
     SealConfirmedByEmptyHome,
     /// An image is restored without regard to what the other home has evicted.
     ImageIgnoresFloor,
-    /// Every update starts an origin.
-    UpdateRenewsOrigin,
-    /// A tombstone that is only rewritten starts an origin.
-    TombstoneHasNoOrigin,
-    /// An update that creates a key starts no origin.
-    CreationKeepsOrigin,
-    /// A sloppy hint is replayed like any other.
-    HintUnmarked,
-    /// A stand-in keeps the hint with the newer version, whatever its origin.
-    HintsKeptByVersion,
-    /// A sloppy hint is delivered when one home has taken it.
-    OneHomeDelivers,
-    /// It is delivered when two homes have.
-    TwoHomesDeliver,
-    /// A replay replaces newer content too.
-    ReplayIgnoresOrigin,
-    /// A replay takes its ballot as the origin.
-    ReplayRenewsOrigin,
-    /// A replay that changes nothing writes nothing.
-    UnchangedReplayUnwritten,
-    /// A replay takes an evicted key for one that was never written.
-    FloorIsNoOrigin,
     /// Tombstones are purged although a stand-in holds an older hint.
     PurgeIgnoresHints,
     /// A value that expires during a split leaves no tombstone.
     ExpiryLeavesNothing,
     /// A sloppy hint is dropped when its value expires.
     ExpiredHintDropped,
-    /// Updates do not fetch sloppy hints.
-    HintsUncollected,
-    /// They fetch them only if there are some for most homes.
-    CollectedOnlyForMostHomes,
     /// A change of expiry without a majority gives the value a new version.
     SloppyExpireRewrites,
     /// A commit ignores that its term is closed.
@@ -324,24 +298,11 @@ impl Breakage {
         Self::StandInVotes,
     ];
 
-    /// Breakages of origins and sloppy hints.
-    pub(crate) const OF_STAND_INS: [Self; 17] = [
-        Self::UpdateRenewsOrigin,
-        Self::TombstoneHasNoOrigin,
-        Self::CreationKeepsOrigin,
-        Self::HintUnmarked,
-        Self::HintsKeptByVersion,
-        Self::OneHomeDelivers,
-        Self::TwoHomesDeliver,
-        Self::ReplayIgnoresOrigin,
-        Self::ReplayRenewsOrigin,
-        Self::UnchangedReplayUnwritten,
-        Self::FloorIsNoOrigin,
+    /// Breakages of sloppy writes.
+    pub(crate) const OF_STAND_INS: [Self; 4] = [
         Self::PurgeIgnoresHints,
         Self::ExpiryLeavesNothing,
         Self::ExpiredHintDropped,
-        Self::HintsUncollected,
-        Self::CollectedOnlyForMostHomes,
         Self::SloppyExpireRewrites,
     ];
 

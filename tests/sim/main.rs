@@ -512,10 +512,6 @@ fn breakages_of_images_are_noticed() {
 #[ignore = "slow: many breakages"]
 fn breakages_of_stand_ins_are_noticed() {
     are_noticed_alone(Family::StandIns, share::of(Breakage::OF_STAND_INS));
-    are_noticed_alone(
-        Family::Splits,
-        share::of([Breakage::UpdateRenewsOrigin, Breakage::HintUnmarked]),
-    );
 }
 
 /// The seed that notices a breakage must pass if its messages are only rebuilt.

@@ -8,11 +8,11 @@ use quorate::env::SeededRng;
 use support::oracle::history::{Call, Moment};
 use support::oracle::history::{Entry, History, Request};
 use support::oracle::model::split;
-use support::oracle::search::{Sets, explain};
+use support::oracle::search::explain;
 use support::oracle::{Mix, Round, Table};
 
 /// Each line is `CLIENT SENT ENDED COMMANDS = REPLY`. The reply is RESP with `|` for its line ends, or empty.
-fn fits(sets: Sets, lines: &[&str]) -> bool {
+fn fits(lines: &[&str]) -> bool {
     let entries = lines.iter().map(|line| {
         let (request, reply) = line.split_once(" = ").unwrap();
         let words = split(request);
@@ -42,16 +42,14 @@ fn fits(sets: Sets, lines: &[&str]) -> bool {
         now: Millis(1_000),
         entries: entries.collect(),
     };
-    explain(&history, sets).is_ok()
+    explain(&history).is_ok()
 }
 
 /// The history fits if it ends with `right`, and does not with `wrong`.
 #[track_caller]
 fn check(before: &[&str], right: &str, wrong: &str) {
-    for sets in [Sets::Once, Sets::MayRepeat] {
-        assert!(fits(sets, &[before, &[right]].concat()), "{right}");
-        assert!(!fits(sets, &[before, &[wrong]].concat()), "{wrong}");
-    }
+    assert!(fits(&[before, &[right]].concat()), "{right}");
+    assert!(!fits(&[before, &[wrong]].concat()), "{wrong}");
 }
 
 #[test]
@@ -118,12 +116,17 @@ fn only_a_write_aborts_a_transaction() {
 }
 
 #[test]
-fn a_set_may_repeat_only_where_allowed_and_before_its_reply() {
-    let twice = |set| [set, "1 1 2 DEL a = :1|", "1 4 5 DEL a = :1|"];
-    assert!(!fits(Sets::Once, &twice("0 0 3 SET a 1 = +OK|")));
-    assert!(fits(Sets::MayRepeat, &twice("0 0 3 SET a 1 = +OK|")));
-    assert!(!fits(Sets::MayRepeat, &twice("0 0 0 SET a 1 = +OK|")));
-    assert!(!fits(Sets::MayRepeat, &twice("0 0 3 SET a 1 NX = +OK|")));
+fn a_set_takes_effect_once_even_if_it_fails() {
+    for set in [
+        "0 0 3 SET a 1 = +OK|",
+        "0 0 3 SET a 1 = -UNCERTAIN it has met another|",
+    ] {
+        check(
+            &[set, "1 1 2 DEL a = :1|"],
+            "1 4 5 DEL a = :0|",
+            "1 4 5 DEL a = :1|",
+        );
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::{Cluster, Memory, Plan, now};
+use crate::decisions::split;
 use crate::merging::plain_plan;
 use crate::ring;
 use crate::run::run_seed_with;
@@ -64,6 +65,10 @@ enum Condition {
     Paused,
     /// One node is paused for moments, again and again.
     Stalling,
+    /// One node's messages to another are lost for a while.
+    OneWayCut,
+    /// The victim and another node are cut off from the rest for a while. Any request may fail.
+    Split,
     /// Nodes join and leave. A request may fail, because a node cannot fetch a ring that an oracle has decided.
     RingChanges,
 }
@@ -92,7 +97,7 @@ struct Setting {
 
 impl Setting {
     fn of(seed: u64, variant: Variant) -> Self {
-        use Condition::{Healthy, Killed, Paused, RingChanges, Stalling};
+        use Condition::{Healthy, Killed, OneWayCut, Paused, RingChanges, Split, Stalling};
         let rng = SeededRng::from_seed(seed ^ 0x7261_6365);
         let place = |number: u64, count: u64| usize::try_from(number % count).unwrap();
         let draw = |count| place(rng.next_u64(), count);
@@ -105,7 +110,8 @@ impl Setting {
             condition: if ring::changes_in(seed, variant.target()) {
                 RingChanges
             } else {
-                [Healthy, Killed, Healthy, Paused, Stalling][place(seed, 5)]
+                let cut = [Healthy, OneWayCut, Split][place(seed / 15, 3)];
+                [Healthy, Killed, cut, Paused, Stalling][place(seed, 5)]
             },
             nodes: [3, 5][draw(2)],
             victim: draw(3),
@@ -205,9 +211,7 @@ async fn simulate(seed: u64, variant: Variant, setting: Setting, table: Table) -
     let until = now()
         + match setting.condition {
             Condition::Healthy | Condition::Stalling => Duration::from_secs(3),
-            Condition::Killed | Condition::Paused | Condition::RingChanges => {
-                Duration::from_secs(7)
-            }
+            _ => Duration::from_secs(7),
         };
     spawn(full::fill(
         Arc::clone(&world.cluster),
@@ -280,8 +284,8 @@ impl World {
             ..
         } = self.setting;
         let sets = match condition {
-            Condition::Healthy | Condition::RingChanges => Sets::Once,
-            Condition::Killed | Condition::Paused | Condition::Stalling => Sets::MayRepeat,
+            Condition::Healthy | Condition::RingChanges => Sets::Succeed,
+            _ => Sets::MayRace,
         };
         let mut tally = Tally::default();
         while now() < until {
@@ -295,7 +299,7 @@ impl World {
             let keys = ["a", "b", "c"].map(|name| format!("{prefix}{name}"));
             let mut clients = Vec::new();
             for (node, server) in self.servers_for(round.clients()) {
-                let may_fail = condition == Condition::RingChanges
+                let may_fail = matches!(condition, Condition::RingChanges | Condition::Split)
                     || (condition == Condition::Killed && node == victim);
                 let client = Client::new(server.connect().await, node, may_fail);
                 clients.push(client.at_limits(self.setting.has_limits));
@@ -353,6 +357,12 @@ impl World {
                 self.outage().await;
                 network.set_paused(tag, false);
             }
+            Condition::OneWayCut | Condition::Split => {
+                for is_cut in [true, false] {
+                    self.set_cut(is_cut);
+                    sleep(Duration::from_millis(1_500) + self.up_to(2_500)).await;
+                }
+            }
             Condition::Stalling => {
                 while now() < until {
                     network.set_paused(tag, true);
@@ -361,6 +371,16 @@ impl World {
                     sleep(Duration::from_millis(100) + self.up_to(200)).await;
                 }
             }
+        }
+    }
+
+    fn set_cut(&self, is_cut: bool) {
+        let cluster = lock(&self.cluster);
+        let pair = [self.setting.victim, (self.setting.victim + 1) % 3];
+        if self.setting.condition == Condition::Split {
+            split(&cluster, &pair, is_cut);
+        } else {
+            cluster.cut(pair[0], pair[1], is_cut);
         }
     }
 

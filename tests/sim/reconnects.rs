@@ -81,7 +81,7 @@ async fn for_all_keys(door: &Door, prefix: &str, action: Action) -> Vec<Outcome>
             key: format!("{prefix}-{key}").into(),
             action: action.clone(),
             level: Level::Quorum,
-            is_sloppy: true,
+            is_sloppy: false,
         };
         door.run(request).await.unwrap()
     }))

@@ -333,17 +333,20 @@ impl World {
 
     /// After all faults are healed: all nodes must converge to the same value for every key.
     async fn settle(&self) -> Result<(), String> {
-        for _ in 0..600 {
-            let is_whole = self.cluster().is_whole() && self.cluster().is_complete();
-            if is_whole && self.cluster().hints() == 0 {
-                break;
+        // The hints for a node that has died while it joined wait until the ring has given it up.
+        for awaits_hints in [false, true] {
+            for _ in 0..600 {
+                let is_whole = self.cluster().is_whole() && self.cluster().is_complete();
+                if is_whole && !(awaits_hints && self.cluster().hints() > 0) {
+                    break;
+                }
+                sleep(Duration::from_millis(50)).await;
             }
-            sleep(Duration::from_millis(50)).await;
         }
         let hints = self.cluster().hints();
         if hints > 0 {
             return Err(format!(
-                "{hints} hints were not replayed within 30 s after the faults ended"
+                "{hints} hints were not replayed within 30 s after the ring had settled"
             ));
         }
         if !self.cluster().is_whole() || !self.cluster().is_complete() {

@@ -402,12 +402,11 @@ const fn fate(error: UpdateError) -> Fate {
         | UpdateError::Locked
         | UpdateError::Unanswered
         | UpdateError::Refused(_)
-        | UpdateError::TooLate
         | UpdateError::Overloaded
         | UpdateError::Mergeable
         | UpdateError::TooManyKeys(_)
         | UpdateError::TooManyBytes(_) => Fate::NotApplied,
-        UpdateError::Uncertain => Fate::Open,
+        UpdateError::Uncertain | UpdateError::Raced => Fate::Open,
         UpdateError::AnswerLost => Fate::Made,
     }
 }

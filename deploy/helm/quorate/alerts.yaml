@@ -45,7 +45,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Requests in {{ $labels.job }} have counted stand-ins"
-          description: "Too few home nodes answered, so reads may have been stale. `quorate doctor` names the missing nodes. Protect sessions and locks with keyspace_sloppy."
+          description: "Too few home nodes answered, so reads of keys with sloppy quorums may have been stale. `quorate doctor` names the missing nodes."
       - alert: QuorateOverloaded
         expr: rate(quorate_admission_wait_seconds_total[5m]) / rate(quorate_admitted_batches_total[5m]) > 0.05
         for: 5m

@@ -153,8 +153,6 @@ impl Length {
             value: summary.value_bytes.map(|_| &[][..]),
             kind: summary.kind,
             covers: false,
-            origin_age: 0,
-            is_sloppy: false,
         };
         self.add(key, record, summary.value_bytes.unwrap_or(0));
     }
@@ -228,8 +226,6 @@ mod tests {
             value: Some(&[0; 200]),
             kind: Kind::String,
             covers: false,
-            origin_age: 0,
-            is_sloppy: false,
         };
         let mut two = Length(0);
         two.add(b"key", record, 0);

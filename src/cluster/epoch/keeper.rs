@@ -100,7 +100,7 @@ impl From<call::RingAccept<'_>> for VoteRequest {
 /// Called before this node acts by an epoch: with the partitions that it must clear, and those of its own that begin empty.
 pub type OnGain = Box<dyn Fn(&RingRecord, &[PartitionId], &[PartitionId]) + Send + Sync>;
 
-/// Added to the epoch of a vote in which all nodes take part, because most voters are gone.
+/// Added to the epoch of a vote in which all nodes take part, because most voters are gone or have forgotten their votes.
 pub(crate) const UNANIMOUS: u64 = 1 << 63;
 
 /// Why the ring cannot be read.
@@ -401,9 +401,7 @@ impl RingKeeper {
             return Err(Refusal::OtherRing);
         }
         let own = (self.own.tag(), self.disk_id);
-        if known.is_some_and(|known| {
-            !(known.voters().contains(&own) || (is_unanimous && known.losses.is_some()))
-        }) {
+        if known.is_some_and(|known| !known.voters().contains(&own) && !is_unanimous) {
             return Err(Refusal::NoVote);
         }
         let mut vote = match last.epoch == epoch {

@@ -30,7 +30,7 @@ impl Proposing {
         let mut attempts = FuturesUnordered::new();
         loop {
             let record = epochs.borrow_and_update().clone();
-            let record = record.filter(|record| record.losses.is_some() || continues);
+            let record = record.filter(|record| record.continues() || continues);
             permit.require(record.is_some());
             let pause = match record {
                 Some(record) => {

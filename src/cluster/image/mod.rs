@@ -179,8 +179,10 @@ impl Restart {
         let logged = log.as_ref().map_or_default(|log| log.partitions.clone());
         // After a crash, a proxy may still act on a commit that the log has lost, until its requests time out.
         let is_whole = |log: &FoundLog| self.config.is_single || log.sealed == log.partitions;
-        let has_resumed = trusted.is_some() && !self.is_reopened()
-            || self.is_alone() && log.as_ref().map_or(trusted.is_some(), is_whole);
+        let has_resumed = match &log {
+            Some(log) if self.is_alone() => is_whole(log),
+            _ => trusted.is_some(),
+        };
         if self.view.params().n == 1 && has_resumed {
             // The clock of the last run is back, and no other home could vote meanwhile.
             self.replica.vote_at_once();

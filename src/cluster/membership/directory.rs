@@ -129,7 +129,15 @@ pub trait Directory: DigestGossip {
     /// The last epoch in which the ring gave something up; 0 if it never did.
     fn loss_epoch(&self) -> u64 {
         self.keeper()
-            .and_then(|keeper| Some(keeper.record()?.losses.as_ref()?.reopened_in))
+            .and_then(|keeper| {
+                let record = keeper.record()?;
+                let losses = record.losses.as_ref()?;
+                Some(
+                    losses
+                        .reopened_in
+                        .max(losses.emptied.last().map_or_default(|last| last.epoch)),
+                )
+            })
             .unwrap_or(0)
     }
 

@@ -836,7 +836,7 @@ impl Inner {
                 .is_some_and(|member| member.disk == self.keeper.disk_id());
             let fresh = view.params().partitions.all().filter(|partition| {
                 is_first_time
-                    && record.begins_empty(*partition)
+                    && (record.begins_empty(*partition) || record.is_forced())
                     && view.homes(*partition).contains(&own)
             });
             self.keeper

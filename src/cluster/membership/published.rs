@@ -63,9 +63,6 @@ pub struct Load {
     /// The home nodes that the node holds hints for.
     #[serde(default)]
     pub hints_for: Vec<NodeTag>,
-    /// Whether some of the node's hints are for writes that no majority of the homes has decided.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_sloppy: bool,
     /// When the node started.
     pub started_at: Millis,
     /// The version of the node's software.
@@ -160,6 +157,9 @@ pub struct Details {
     /// When partitions of the node last came back with too few of their copies, in civil time, and how many have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_loss: Option<(Millis, usize)>,
+    /// See [`Replica::takes_last_copies`](quorate_node::replica::Replica::takes_last_copies).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub takes_last_copies: bool,
     /// Which keys the node may evict.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_rules: Option<CacheRules>,
@@ -310,7 +310,6 @@ impl Load {
     /// Whether requests on other nodes depend on something that is different in `other`.
     pub(super) fn differs_urgently(&self, other: &Self) -> bool {
         self.hints_for != other.hints_for
-            || self.has_sloppy != other.has_sloppy
             || self.flushes != other.flushes
             || self.key_events != other.key_events
             || self.details.is_nearly_full != other.details.is_nearly_full
@@ -381,7 +380,7 @@ mod tests {
             missing: 32_768,
             partitions: Some(32_768),
             hints_held: 1 << 24,
-            has_sloppy: true,
+
             hints_for: vec![NodeTag(number); HINTS_FOR_MAX],
             started_at: Millis(1 << 41),
             version: "0.10.10".to_owned(),

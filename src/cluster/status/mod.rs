@@ -145,7 +145,7 @@ impl NodeStatus {
             memory: self.replica.memory().used(self.store.bytes()),
             max_memory: self.replica.memory().bytes(),
             hints_held: self.handoff.count(),
-            has_sloppy: self.handoff.has_sloppy(),
+
             hints_for: homes.take(HINTS_FOR_MAX).collect(),
             started_at: self.started_at,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -167,6 +167,7 @@ impl NodeStatus {
                 is_full: self.replica.refuses_producers(),
                 cannot_save: self.replica.cannot_save(),
                 last_loss: self.own_loss(),
+                takes_last_copies: self.replica.takes_last_copies.load(Ordering::Relaxed),
                 kept_percent: self
                     .replica
                     .measure_kept()

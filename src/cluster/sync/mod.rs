@@ -1,17 +1,16 @@
 //! Sync: how a replica without its data copies it from the other home nodes.
 //!
-//! A node that starts, or that becomes a home node of a partition, holds no data of the partition. Its
-//! acknowledgements of new writes count at once, because it holds what it has written since. But if it has no
-//! record of a key, or an old one, that proves nothing: it may have acknowledged a newer one before. Until it
-//! has copied the data of the other homes it is *syncing*, not *complete*, and every response says so. Reads
-//! at level `linearizable` ignore such answers. Reads at the other levels use them only if there is no better
-//! answer.
+//! A node that starts, or that becomes a home node of a partition, holds no data of the partition. It takes new
+//! writes at once. But if it has no record of a key, or an old one, that proves nothing: it may have acknowledged a
+//! newer one before. Until it has copied the data of the other homes it is *syncing*, not *complete*, and every
+//! response says so. Such answers count towards no majority.
 //!
-//! How many homes must be copied from: a write was acknowledged by a majority of n, so by at least
-//! majority - 1 of the other homes. So n - majority + 1 complete homes include at least one that
-//! acknowledged it, and all other homes together hold everything that exists. (The recovery protocol
-//! of Liskov and Cowling, *Viewstamped Replication Revisited*, 2012, applied to registers.) No acknowledged
-//! write is lost as long as at most n - majority homes of a key are without their data at the same time.
+//! How many homes must be copied from: a write was acknowledged by a majority of n, so by at least majority - 1 of
+//! the other homes. So n - majority + 1 complete homes include at least one that acknowledged it, and all other
+//! homes together hold everything that exists. (The recovery protocol of Liskov and Cowling, *Viewstamped
+//! Replication Revisited*, 2012, applied to registers.) No acknowledged write is lost as long as at most n -
+//! majority homes of a key are without their data at the same time. If more are, the last copy may have missed a
+//! write. They then wait until the ring has emptied the partition.
 //!
 //! When nodes join, the homes of partitions change. A former home that was complete still has its data, so it
 //! is as good a source as a present home. This ends when the homes change again: the homes in between may have
@@ -32,7 +31,7 @@
 //! Nothing is missed on the way: see [`record_pages`] for how a copy is verified.
 //!
 //! A ring may have fewer homes than that. Then all of them are copied from, once the ring is decided and has more than one
-//! member. Until then a node does not become complete. This matters after the loss of a disk: such a node starts like the
+//! member, or w is 1. Until then a node does not become complete. This matters after the loss of a disk: such a node starts like the
 //! first node of a new cluster, and it must not conclude from finding no other nodes that there are none.
 
 pub mod buckets;
@@ -48,6 +47,7 @@ pub mod transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -67,6 +67,7 @@ use quorate_core::wire::{FrameError, Operation, call};
 use quorate_net::{CallError, Lane, Response, time_budget};
 use quorate_node::context::NodeContext;
 use quorate_node::replica::Replica;
+use quorate_protocol::EMPTYING_SINCE;
 use quorate_store::{ScanSlice, Store};
 
 /// The task that keeps the partitions of one node complete.
@@ -77,6 +78,7 @@ pub struct SyncTask {
     pub n: u8,
     /// How many replicas must acknowledge a write.
     pub w: u8,
+
     /// The replica to complete.
     pub replica: Arc<Replica>,
     /// The transfers of this node, which set how fast it copies.
@@ -210,6 +212,7 @@ impl Progress {
 
 /// The progress of one partition.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
 struct Copying {
     /// The other homes, except for those that are lost.
     others: BTreeSet<NodeTag>,
@@ -223,6 +226,8 @@ struct Copying {
     is_agreed: bool,
     /// In a ring that continues: nothing less than so many complete sources will do. Without them it is given up.
     sources_min: Option<usize>,
+    /// Too few complete sources will not do: the ring is going to empty the partition then.
+    awaits_emptying: bool,
     /// See [`Replica::saw_reopening`].
     counts_former: bool,
     /// See [`Replica::begun`].
@@ -240,7 +245,9 @@ impl Copying {
     /// So this requires either enough complete sources, which may be former homes, or a copy of all homes
     /// and all other nodes.
     fn is_done(&self, n: u8, w: u8, with_copies: &BTreeSet<NodeTag>) -> bool {
-        let has_all = self.has_all_homes() && with_copies.is_subset(&self.copied);
+        let has_all = self.has_all_homes()
+            && with_copies.is_subset(&self.copied)
+            && !(self.awaits_emptying && self.may_lack_writes(n));
         // The home that is replaced will delete its replica. So a new one needs a source among any w of the present ones.
         let of_change = usize::from(n.saturating_sub(w) + 1) * usize::from(self.is_next);
         let needed = sources_needed(n).max(of_change);
@@ -392,11 +399,8 @@ impl SyncTask {
         progress.collected = collects.then_some(collected);
         progress.proven.retain(|_| is_same);
         progress.with_copies = other_holders(view, self.node.self_tag).collect();
-        let with_data = view
-            .members()
-            .iter()
-            .filter(|member| member.role == Role::Member);
-        let is_agreed = view.epoch() > Some(1) || (view.epoch().is_some() && with_data.count() > 1);
+        let is_agreed = self.is_agreed(view);
+        let empties = is_agreed && self.ring_empties();
         let now = self.node.env.clock.monotonic();
         let lost_nodes = progress.leaving.lost(view, self.node.self_tag, now);
         progress.has_sealed = self.replica.seals.count() > 0;
@@ -442,7 +446,12 @@ impl SyncTask {
                 .filter(|home| progress.with_copies.contains(home) && progress.collected.is_none());
             copying.sources_min = self.sources_min(view, partition);
             copying.counts_former = self.replica.saw_reopening();
-            if view.continues() && copying.missing(&progress.with_copies).next().is_none() {
+            copying.awaits_emptying = empties
+                && !copying.others.is_empty()
+                && !self.replica.is_fresh(partition, view.version());
+            if (view.continues() || copying.awaits_emptying)
+                && copying.missing(&progress.with_copies).next().is_none()
+            {
                 // The others may be complete by now.
                 copying.copied.clone_from(&copying.complete);
             }
@@ -450,6 +459,23 @@ impl SyncTask {
                 view.is_other(partition, self.node.self_tag) && view.phase() == Phase::Copying;
         }
         self.conclude(progress, progress.homes.keys().copied().collect());
+    }
+
+    /// See [`Copying::is_agreed`]. With w = 1, the first member is meant to serve alone.
+    fn is_agreed(&self, view: &View) -> bool {
+        let with_data = view
+            .members()
+            .iter()
+            .filter(|member| member.role == Role::Member);
+        view.epoch()
+            .is_some_and(|epoch| epoch > 1 || self.w == 1 || with_data.count() > 1)
+    }
+
+    /// Whether the ring empties the partitions that have too few copies left.
+    fn ring_empties(&self) -> bool {
+        !self.replica.takes_last_copies.load(Ordering::Relaxed)
+            && self.n > 1
+            && self.node.versions.all_know(EMPTYING_SINCE)
     }
 
     /// This node is no home of a partition.
@@ -949,8 +975,6 @@ mod tests {
                 value: Some(b"1"),
                 kind: Kind::String,
                 covers: false,
-                origin_age: 0,
-                is_sloppy: false,
             }
         };
         let wall = Millis(9_000);

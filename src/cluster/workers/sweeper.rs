@@ -66,7 +66,7 @@ pub fn guard_expiries(
         let mut until = Millis(0);
         loop {
             until = if may_miss_stand_in(&view.borrow_and_update())
-                || !owed.borrow_and_update().sloppy().is_empty()
+                || !owed.borrow_and_update().is_empty()
             {
                 Millis(u64::MAX)
             } else {

@@ -227,7 +227,7 @@ impl FillValue {
                 .is_some_and(|filled| filled.caller == self.caller));
         };
         if kind == Kind::Pending {
-            state.fill_placeholder(&self.value, self.expires_at, context)?;
+            state.write(&self.value, Some(self.expires_at), context)?;
             return Ok(true);
         }
         let filled = Some(Filled {

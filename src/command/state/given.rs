@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::content::Content;
-use super::held::WrittenValue;
+
 use super::{Context, State};
 use crate::effort::QUICK_BYTES;
 use crate::{Held, Reply, Staged, Step, Write};
@@ -22,7 +22,7 @@ pub(crate) struct Given {
 impl State {
     /// The value of this `key` for another one. `stays`: this key keeps it too. `None`: it has to be copied.
     pub(crate) fn give(&mut self, key: &[u8], stays: bool) -> Option<Given> {
-        let is_made_here = self.is_replaced() && !self.is_given;
+        let is_made_here = self.is_replaced && !self.is_given;
         if self.held_bytes() <= QUICK_BYTES || is_made_here {
             return None;
         }
@@ -135,8 +135,6 @@ impl Staged {
             expires_at: self.expires_at,
         });
         // A stage is deleted only after its unlock. So if the key is still locked, the stage was lost with its partition.
-        held.map_or(Write::Delete, |held| {
-            Write::Set(WrittenValue::new(held, false))
-        })
+        held.map_or(Write::Delete, Write::Set)
     }
 }

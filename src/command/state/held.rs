@@ -1,8 +1,8 @@
 //! Values as they are sent between nodes with their type and expiry.
 
 use bytes::Bytes;
-use serde::ser::SerializeMap;
-use serde::{Deserialize, Serialize, Serializer};
+
+use serde::{Deserialize, Serialize};
 
 use quorate_core::model::{HlcTime, KeyLock, Kind, Millis, Summary};
 
@@ -28,13 +28,13 @@ pub enum Write {
     Delete,
     /// A value.
     #[serde(rename = "s")]
-    Set(WrittenValue),
+    Set(Held),
     /// A long value, as its [`difference`](quorate_core::model::difference) from the one that is locked.
     #[serde(rename = "c")]
-    Change(WrittenValue),
-    /// A term has created, overwritten or removed the key at this time, which may be well after its lock.
+    Change(Held),
+    /// `Set` or `Delete`, as the terms of release 0.4.0 send and store them.
     #[serde(rename = "r")]
-    Replace(HlcTime, Option<WrittenValue>),
+    Replace(HlcTime, Option<Held>),
     /// A long value that waits in a stage.
     #[serde(rename = "g")]
     Staged(Box<Staged>),
@@ -53,57 +53,13 @@ pub struct Staged {
     pub expires_at: Option<Millis>,
 }
 
-/// A value or a difference that a transaction writes.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct WrittenValue {
-    pub(super) value: Bytes,
-    kind: Kind,
-    expires_at: Option<Millis>,
-    /// The written value was derived from the locked one, and keeps its origin.
-    #[serde(default)]
-    is_edit: bool,
-}
-
-impl WrittenValue {
-    /// As a difference, it leaves a missing key as it is, but with a new origin.
+impl Held {
+    /// As a difference, it leaves a missing key missing, but with a tombstone.
     pub(crate) const NO_VALUE: Self = Self {
         value: Bytes::new(),
         kind: Kind::String,
         expires_at: Some(Millis(0)),
-        is_edit: false,
     };
-
-    pub(crate) fn new(held: Held, is_edit: bool) -> Self {
-        Self {
-            value: held.value,
-            kind: held.kind,
-            expires_at: held.expires_at,
-            is_edit,
-        }
-    }
-
-    pub(super) fn held(&self) -> Held {
-        Held {
-            value: self.value.clone(),
-            kind: self.kind,
-            expires_at: self.expires_at,
-        }
-    }
-}
-
-impl Serialize for WrittenValue {
-    /// Wire versions 12 and 13 read both forms as a [`Held`]: see `wire/record.rs`.
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if !self.is_edit {
-            return self.held().serialize(serializer);
-        }
-        let mut map = serializer.serialize_map(Some(4))?;
-        map.serialize_entry(&0, &self.value)?;
-        map.serialize_entry(&1, &self.kind)?;
-        map.serialize_entry(&2, &self.expires_at)?;
-        map.serialize_entry(&3, &true)?;
-        map.end()
-    }
 }
 
 /// The reply to a [`Step`](crate::Step).
@@ -165,16 +121,7 @@ impl Write {
             kind: Kind::String,
             expires_at: Some(expires_at),
         };
-        Self::Set(WrittenValue::new(held, false))
-    }
-
-    /// Whether nothing of the earlier value is left.
-    pub(super) const fn replaces(&self) -> bool {
-        match self {
-            Self::Nothing => false,
-            Self::Delete | Self::Replace(..) | Self::Staged(_) => true,
-            Self::Set(written) | Self::Change(written) => !written.is_edit,
-        }
+        Self::Set(held)
     }
 }
 

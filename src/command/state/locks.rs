@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::decision;
 use super::remote::{Original, RemoteCalls};
-use crate::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
-use quorate_core::model::{KeyLock, StoredCollection, TransactionId, changes};
+use crate::{Context, Held, Reply, State, StepReply, Write};
+use quorate_core::model::{KeyLock, Millis, Stamp, StoredCollection, TransactionId, changes};
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,9 +40,9 @@ pub enum Step {
     /// On a decision record: return what is decided, and what the transaction has written to this key.
     #[serde(rename = "d")]
     Inspect(u64, Bytes),
-    /// Outside any transaction: apply a write from a hint, unless the content goes back to it or to a later one.
+    /// Does nothing, after which a stand-in delivers this write as a plain hint. For 0.4.0; goes in 0.6.0.
     #[serde(rename = "r")]
-    Replay(Box<SloppyWrite>),
+    Replay(Box<(Stamp, Option<Bytes>, Option<Millis>)>),
     /// Evaluate commands on a copy of the value, whether it is locked or not.
     #[serde(rename = "e")]
     Evaluate(Box<RemoteCalls>),
@@ -79,15 +79,13 @@ impl Step {
 
     fn take(&self, state: &mut State, context: Context<'_>) -> Reply {
         let reply = match self {
-            Self::Replay(write) => return state.replay(write, context.now),
+            Self::Replay(_) => return Reply::Ok,
             Self::Evaluate(calls) => return calls.apply(state, context),
             Self::Lock(lock) => return lock_key(state, *lock, u32::MAX),
             Self::LockUpTo(lock, bytes_max) => return lock_key(state, *lock, *bytes_max),
             Self::Unlock(id, write) => {
                 let is_locked = state.lock().is_some_and(|lock| lock.id == *id);
-                if (is_locked || state.is_outlasted_by(write))
-                    && let Err(damaged) = state.unlock(write, context.now)
-                {
+                if is_locked && let Err(damaged) = state.unlock(write, context.now) {
                     return Reply::Error(damaged.to_string());
                 }
                 StepReply::Unlocked(is_locked)
@@ -165,7 +163,7 @@ impl Step {
             Self::Evaluate(calls) => calls.bytes(),
             Self::Stage(held) => held.as_ref().map_or_default(|held| held.value.len()),
             Self::StageFrom(original) => original.key.len() + original.calls.bytes(),
-            Self::Replay(write) => write.value.as_ref().map_or_default(Bytes::len),
+            Self::Replay(write) => write.1.as_ref().map_or_default(Bytes::len),
             Self::Commit(_, writes) | Self::Extend(_, _, writes) => {
                 let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());
                 bytes.sum()

@@ -8,7 +8,7 @@ pub(crate) mod given;
 pub(crate) mod held;
 pub(crate) mod known;
 pub(crate) mod locks;
-pub(crate) mod origin;
+
 mod placeholder;
 pub(crate) mod remote;
 mod strings;
@@ -17,8 +17,7 @@ use bytes::Bytes;
 
 use self::content::Content;
 use self::content_version::{ContentVersion, Sighting, is_unchanged};
-use self::held::WrittenValue;
-use self::origin::ContentOrigin;
+
 use super::draw::Draw;
 use super::{Held, Known, Limit, Reply, StepReply, Write};
 use crate::Bounds;
@@ -30,6 +29,7 @@ use quorate_core::model::{
 
 /// The state of a key while commands work on it. Clones share the value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
 pub struct State {
     content: Content,
     /// The content as it was last written, if something has expired and was removed since. Only a write changes the stored
@@ -37,7 +37,8 @@ pub struct State {
     written: Option<Box<Content>>,
     version: ContentVersion,
     is_changed: bool,
-    origin: ContentOrigin,
+    /// A command has created, overwritten or removed the key.
+    is_replaced: bool,
     /// How many commands have used random numbers.
     draws: u64,
     /// The transaction that has locked the key.
@@ -119,7 +120,7 @@ impl State {
     pub fn of(record: Option<&Record>, now: Millis) -> Self {
         let mut state = Self {
             version: ContentVersion::new(record.and_then(|record| record.stamp().content())),
-            origin: ContentOrigin::of(record),
+
             ..Self::default()
         };
         if let Some(record) = record.filter(|record| !record.is_expired(now)) {
@@ -250,22 +251,22 @@ impl State {
             // Its proposer puts the value in its place.
             Write::Staged(_) => return Err(Damaged),
             Write::Change(change) | Write::Replace(_, Some(change))
-                if *change == WrittenValue::NO_VALUE && self.is_missing() =>
+                if *change == Held::NO_VALUE && self.is_missing() =>
             {
                 None
             }
             Write::Delete | Write::Replace(_, None) => Some(Content::default()),
             Write::Set(written) | Write::Replace(_, Some(written)) => {
-                Some(Some(written.held()).into())
+                Some(Some(written.clone()).into())
             }
             // An expiry that was set since the key was locked has passed.
             Write::Change(_) if self.is_missing() && self.has_new_expiry => {
                 Some(Content::default())
             }
             Write::Change(_) if self.stored().held.is_none() => Some(Content::default()),
-            Write::Change(change) => Some(self.stored().patched(&change.held()).ok_or(Damaged)?),
+            Write::Change(change) => Some(self.stored().patched(change).ok_or(Damaged)?),
         };
-        let lock = self.lock.take();
+        self.lock = None;
         self.is_changed = true;
         if let Some(mut content) = content {
             if self.has_new_expiry
@@ -276,12 +277,6 @@ impl State {
             self.content = content;
             self.on_write();
             self.drop_if_expired(now);
-        }
-        if let Write::Replace(at, _) = write {
-            self.origin = self.origin.max(ContentOrigin::At(*at));
-        } else if let Some(lock) = lock.filter(|_| write.replaces()) {
-            // Not now: after a fault, the unlock may come long after the commit.
-            self.origin = self.origin.max(ContentOrigin::At(lock.begun));
         }
         Ok(())
     }
@@ -368,7 +363,7 @@ impl State {
 
     /// Notes that a command may have written so many bytes into the value.
     pub(crate) fn add_fresh(&mut self, bytes: usize) {
-        if self.origin == ContentOrigin::New && !self.is_given {
+        if self.is_replaced && !self.is_given {
             self.fresh_bytes = self.held_bytes();
         } else if self.is_changed {
             self.fresh_bytes = self.held_bytes().min(self.fresh_bytes + bytes);
@@ -399,6 +394,18 @@ impl State {
     #[must_use]
     pub const fn is_changed(&self) -> bool {
         self.is_changed
+    }
+
+    /// Whether a command has deleted the key. Even if it found no value, a tombstone must hide older writes that wait in hints.
+    #[must_use]
+    pub const fn needs_tombstone(&self) -> bool {
+        self.is_replaced && self.is_missing()
+    }
+
+    /// The changes so far are committed, and the key stays locked for further ones.
+    pub(crate) const fn on_commit(&mut self) {
+        self.is_changed = false;
+        self.is_replaced = false;
     }
 
     /// Sets whether it must be written.
@@ -433,7 +440,7 @@ impl State {
         let content = self.stored();
         let mut record = Record::tombstone(version);
         record.expiry.version = self.version.stamp(version).expiry;
-        record.origin_age = self.origin_age(version);
+
         if let Some(placeholder) = &self.placeholder {
             record.kind = placeholder.kind;
             record.expiry.at = placeholder.expires_at;
@@ -491,27 +498,22 @@ impl State {
         }
         if self.needs_tombstone() && !self.is_changed {
             // `Delete` would be a change for `WATCH`.
-            return Write::Change(WrittenValue::NO_VALUE);
+            return Write::Change(Held::NO_VALUE);
         }
-        let is_edit = self.origin != ContentOrigin::New;
+
         let change = base.map(Self::stored).and_then(|base| {
             let (kind, expires_at) = self.content.stored()?;
             let value = match base.as_collection(None) {
                 Some(base) => self.content.difference_from(None, &base),
                 None => difference(&[base.whole()?.value], &[self.content.whole()?.value]),
             }?;
-            let held = Held {
+            Some(Write::Change(Held {
                 value,
                 kind,
                 expires_at,
-            };
-            Some(Write::Change(WrittenValue::new(held, is_edit)))
+            }))
         });
-        change.unwrap_or_else(|| {
-            self.whole().map_or(Write::Delete, |held| {
-                Write::Set(WrittenValue::new(held, is_edit))
-            })
-        })
+        change.unwrap_or_else(|| self.whole().map_or(Write::Delete, Write::Set))
     }
 
     /// Removes the value if it has expired, or all of its fields have.
@@ -605,7 +607,7 @@ impl State {
 
     /// Replaces the value; `None` deletes it.
     pub(super) fn set(&mut self, held: Option<Held>) {
-        self.origin = ContentOrigin::New;
+        self.is_replaced = true;
         self.is_given = false;
         self.edit(held);
     }
@@ -613,7 +615,7 @@ impl State {
     /// Sets a value that was made from the present one.
     pub(super) fn edit(&mut self, held: Option<Held>) {
         if self.is_missing() || held.is_none() {
-            self.origin = ContentOrigin::New;
+            self.is_replaced = true;
             self.is_given = false;
         }
         self.content = held.into();

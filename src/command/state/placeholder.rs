@@ -1,9 +1,9 @@
 //! A key that does not exist may still have a record, with the token of a string that is being computed.
 
 use super::State;
-use super::origin::ContentOrigin;
-use crate::{Context, Held, Reply};
-use quorate_core::model::{Kind, Millis};
+
+use crate::Held;
+use quorate_core::model::Kind;
 
 impl State {
     /// The value or the placeholder, if it is an encoded [`CacheEntry`](quorate_core::model::CacheEntry).
@@ -18,24 +18,8 @@ impl State {
 
     /// Sets or removes the placeholder. For `WATCH`, that is no change.
     pub(crate) fn set_placeholder(&mut self, placeholder: Option<Held>) {
-        if placeholder.is_some() && self.placeholder.is_none() {
-            self.origin = ContentOrigin::New;
-        }
         self.is_changed |= placeholder.is_some() || self.placeholder.is_some();
         self.placeholder = placeholder.map(Box::new);
-    }
-
-    /// Replaces the placeholder by the string that was computed. That may be as old as the placeholder, so it keeps its origin.
-    pub(crate) fn fill_placeholder(
-        &mut self,
-        value: &[u8],
-        expires_at: Millis,
-        context: Context<'_>,
-    ) -> Result<(), Reply> {
-        let origin = self.origin;
-        self.write(value, Some(expires_at), context)?;
-        self.origin = origin;
-        Ok(())
     }
 
     /// Deletes the value or the placeholder. Returns whether the key existed.
@@ -43,7 +27,7 @@ impl State {
         let existed = !self.is_missing();
         self.set_placeholder(None);
         // Also without a value: a stand-in may hold one.
-        self.origin = ContentOrigin::New;
+        self.is_replaced = true;
         if existed {
             self.set(None);
         }

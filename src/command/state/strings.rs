@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::held::Held;
-use super::origin::ContentOrigin;
+
 use super::{Context, State};
 use crate::reply::Reply;
 use quorate_core::model::{
@@ -67,9 +67,9 @@ impl State {
     /// Sets a string and keeps the current expiry.
     pub(crate) fn rewrite(&mut self, value: &[u8], context: Context<'_>) -> Result<(), Reply> {
         let expires_at = self.content.held.as_ref().and_then(|held| held.expires_at);
-        let kept = (!self.is_missing()).then_some(self.origin);
+        let is_replaced = self.is_replaced || self.is_missing();
         self.write(value, expires_at, context)?;
-        self.origin = kept.unwrap_or(ContentOrigin::New);
+        self.is_replaced = is_replaced;
         Ok(())
     }
 

@@ -116,10 +116,6 @@ pub struct Record {
     /// An older state of this key was seen that would expire later. So this record must leave a
     /// tombstone when it expires. Otherwise a replica that missed it could restore the older state.
     pub covers: bool,
-    /// How much older than the version its [origin](RecordRef::origin) is, by the hybrid clock.
-    pub origin_age: u64,
-    /// In a hint: no majority of the homes has decided this write, so updates may have missed it. Homes do not store this.
-    pub is_sloppy: bool,
 }
 
 impl Record {
@@ -135,8 +131,6 @@ impl Record {
             body: Body::Value(value),
             kind: Kind::String,
             covers: false,
-            origin_age: 0,
-            is_sloppy: false,
         }
     }
 
@@ -149,8 +143,6 @@ impl Record {
             body: Body::Tombstone,
             kind: Kind::String,
             covers: false,
-            origin_age: 0,
-            is_sloppy: false,
         }
     }
 
@@ -201,8 +193,6 @@ impl Record {
             value: self.is_value().then_some(&[]),
             kind: self.kind,
             covers: self.covers,
-            origin_age: self.origin_age,
-            is_sloppy: self.is_sloppy,
         }
     }
 
@@ -260,19 +250,9 @@ pub struct RecordRef<'a> {
     pub kind: Kind,
     /// See [`Record::covers`].
     pub covers: bool,
-    /// See [`Record::origin_age`].
-    pub origin_age: u64,
-    /// See [`Record::is_sloppy`].
-    pub is_sloppy: bool,
 }
 
 impl RecordRef<'_> {
-    /// When a command last created, wholly overwrote or removed the key. Other updates keep that time.
-    #[must_use]
-    pub const fn origin(&self) -> HlcTime {
-        HlcTime(self.version.hlc.0.saturating_sub(self.origin_age))
-    }
-
     /// The length of its value in bytes; 0: a tombstone.
     #[must_use]
     pub const fn value_bytes(&self) -> usize {
@@ -348,8 +328,6 @@ impl RecordRef<'_> {
             body: self.value.map_or(Body::Tombstone, keep),
             kind: self.kind,
             covers: self.covers,
-            origin_age: self.origin_age,
-            is_sloppy: self.is_sloppy,
         }
     }
 }
@@ -362,8 +340,6 @@ impl<'a> From<&'a Record> for RecordRef<'a> {
             value: record.whole().map(|value| &value[..]),
             kind: record.kind,
             covers: record.covers,
-            origin_age: record.origin_age,
-            is_sloppy: record.is_sloppy,
         }
     }
 }
@@ -471,8 +447,6 @@ mod tests {
                 body,
                 kind: Kind::String,
                 covers: false,
-                origin_age: 0,
-                is_sloppy: false,
             }
         })
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{HlcTime, PartitionId};
 
-/// What a ring with `on_loss = "continue"` remembers.
+/// What a ring remembers that has `on_loss = "continue"`, or has emptied partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Losses {
     /// Nobody serves in this epoch.
@@ -45,14 +45,22 @@ pub enum LossState {
 }
 
 impl Losses {
+    /// Whether the ring has `on_loss = "continue"`. Any other one empties partitions without being closed and reopened.
+    pub(super) const fn continues(&self) -> bool {
+        self.emptied.is_empty() || self.reopened_in > 0
+    }
     /// Records that the ring has reopened after the closed epoch `closed_in`, and which partitions it has emptied.
     pub(super) fn reopened(mut self, closed_in: u64, emptied: Emptied) -> Self {
-        for earlier in &mut self.emptied {
-            earlier.partitions = &earlier.partitions - &emptied.partitions;
-        }
         self.is_closed = false;
         self.closed_in = closed_in;
         self.reopened_in = emptied.epoch;
+        self.with(emptied)
+    }
+
+    pub(super) fn with(mut self, emptied: Emptied) -> Self {
+        for earlier in &mut self.emptied {
+            earlier.partitions = &earlier.partitions - &emptied.partitions;
+        }
         self.emptied.push(emptied);
         self.emptied
             .retain(|emptied| !emptied.partitions.is_empty());

@@ -4,14 +4,14 @@
 //! before it (a majority of them), and every node stores it on disk before it acts on it. A change that moves data takes
 //! three epochs, see [`Phase`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::content::{bytes_hash, content_hash, packed};
 use super::losses::{Emptied, LossState, Losses};
 use super::{MemberState, Phase, Role, Share};
-use crate::model::{NodeId, NodeTag, PartitionId};
+use crate::model::{HlcTime, NodeId, NodeTag, PartitionId};
 use crate::msgpack;
 
 /// A member, and what decides its share of the data.
@@ -62,7 +62,7 @@ pub struct RingRecord {
     /// Earlier epochs in which the ring did not change, the latest first. A node that has missed some finds in them which
     /// partitions it was not a home of all the time.
     pub past: Vec<(u64, Vec<RingMember>)>,
-    /// `None`: the ring waits for lost members. Only such epochs can be read with wire version 12.
+    /// `None`: the ring waits for lost members, and has emptied no partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub losses: Option<Losses>,
 }
@@ -208,6 +208,19 @@ impl RingRecord {
         }
     }
 
+    /// The next epoch of a ring that waits for lost members, in which at least one partition begins empty.
+    #[must_use]
+    pub fn emptying(&self, up_to: HlcTime, partitions: BTreeSet<PartitionId>) -> Self {
+        let mut next = self.next(self.phase, self.members.clone());
+        let emptied = Emptied {
+            epoch: next.epoch,
+            up_to,
+            partitions,
+        };
+        next.losses = Some(next.losses.unwrap_or_default().with(emptied));
+        next
+    }
+
     /// Gives this epoch a new ring ID, as the first of a ring that goes on without most voters. If those voters still run
     /// somewhere, the two sides are then different rings, which do not mix.
     #[must_use]
@@ -238,21 +251,37 @@ impl RingRecord {
     pub const fn loss_state(&self) -> LossState {
         match &self.losses {
             None => LossState::Waits,
+            Some(losses) if !losses.continues() => LossState::Waits,
             Some(losses) if losses.is_closed => LossState::Closed,
             Some(losses) if losses.reopened_in == self.epoch => LossState::Reopened,
             Some(_) => LossState::Continues,
         }
     }
 
-    /// Whether a partition of a ring that continues begins empty in this epoch, so that its homes have nothing to copy.
+    /// Whether the ring gives up lost members instead of waiting for them.
+    #[must_use]
+    pub fn continues(&self) -> bool {
+        self.loss_state() != LossState::Waits
+    }
+
+    /// Whether a partition begins empty in this epoch.
     #[must_use]
     pub fn begins_empty(&self, partition: PartitionId) -> bool {
-        let is_emptied = |emptied: &Emptied| {
-            emptied.epoch == self.epoch && emptied.partitions.contains(&partition)
-        };
-        self.losses
+        let last = self
+            .losses
             .as_ref()
-            .is_some_and(|losses| self.epoch == 1 || losses.emptied.last().is_some_and(is_emptied))
+            .and_then(|losses| losses.emptied.last());
+        self.epoch == 1
+            || last.is_some_and(|last| {
+                last.epoch == self.epoch && last.partitions.contains(&partition)
+            })
+    }
+
+    /// Whether an operator has forced this epoch, and so wants whatever is left of each partition.
+    #[must_use]
+    pub fn is_forced(&self) -> bool {
+        let before = self.past.first().map_or_default(|(epoch, _)| *epoch);
+        !self.continues() && self.phase == Phase::Stable && self.epoch >= before + FORCED_AHEAD
     }
 
     /// The next epoch of the present change.

@@ -242,8 +242,6 @@ mod tests {
                 value: value.as_deref(),
                 kind: Kind::Hash,
                 covers: at.is_some(),
-                origin_age: 0,
-                is_sloppy: false,
             };
             let key = ByteSlice::new(&key);
             let sent = [
@@ -323,8 +321,6 @@ mod tests {
             value: Some(b"value"),
             kind: Kind::Hash,
             covers: true,
-            origin_age: 0,
-            is_sloppy: false,
         };
         let key = ByteSlice::new(b"key");
         let ballot = (0x99, 3);

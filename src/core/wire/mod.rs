@@ -20,7 +20,6 @@ mod message;
 mod older_client;
 mod operation;
 mod purge;
-mod record;
 mod replies;
 mod standing;
 mod survey;
@@ -243,8 +242,8 @@ pub struct WireUpdates<'a> {
     pub is_near: bool,
 }
 
-/// An encoded record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+/// An encoded record. Release 0.4.0 has sent and stored some as maps by the numbers of their fields, with two more. These are skipped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireRecord<'a> {
     version: WireVersion,
     /// The version of the expiry, if it differs from that of the value.
@@ -257,10 +256,6 @@ pub struct WireRecord<'a> {
     covers: bool,
     #[serde(default)]
     kind: Kind,
-    #[serde(default)]
-    origin_age: u64,
-    #[serde(default)]
-    is_sloppy: bool,
 }
 
 /// An encoded expiry.
@@ -300,8 +295,6 @@ impl<'a> From<RecordRef<'a>> for WireRecord<'a> {
             expires_at: record.expiry.at,
             value: record.value.map(Bytes::new),
             covers: record.covers,
-            origin_age: record.origin_age,
-            is_sloppy: record.is_sloppy,
             kind: record.kind,
         }
     }
@@ -320,8 +313,6 @@ impl<'a> From<WireRecord<'a>> for RecordRef<'a> {
             value: record.value.map(|value| &**value),
             kind: record.kind,
             covers: record.covers,
-            origin_age: record.origin_age,
-            is_sloppy: record.is_sloppy,
         }
     }
 }

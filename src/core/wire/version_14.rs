@@ -25,6 +25,13 @@ fn frames_of_version_14_stay_the_same() {
     assert_eq!(text, include_str!("frames-14.txt"), "{text}");
 }
 
+#[test]
+fn the_origin_and_the_mark_of_a_record_are_skipped() {
+    let bytes = b"\x83\x00\x92\xcd\x12\x34\x05\x06\x07\x07\xc3";
+    let record: WireRecord<'_> = FrameReader::new(bytes).read().unwrap();
+    assert_eq!(record, RecordRef::from(&Record::tombstone(VERSION)).into());
+}
+
 /// The name of a variant or a type, and its bytes.
 pub(super) fn line(item: &(impl Serialize + Debug)) -> String {
     let name = format!("{item:?}");
@@ -53,12 +60,7 @@ pub(super) fn summary() -> Summary {
 fn operations() -> Vec<String> {
     let key = Bytes::new(b"key");
     let tombstone = Record::tombstone(VERSION);
-    let record = RecordRef {
-        origin_age: 7,
-        is_sloppy: true,
-        ..RecordRef::from(&tombstone)
-    };
-    let mut offer = WireProposal::new(record, b"lineage");
+    let mut offer = WireProposal::new((&tombstone).into(), b"lineage");
     offer.own = Some(key);
     let message = |onward| {
         Operation::Message(WireMessage {

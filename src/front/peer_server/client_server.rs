@@ -160,7 +160,7 @@ impl Parts {
             loss_state: view.loss_state(),
             members: view.members().to_vec(),
             hints: owed.pairs().collect(),
-            sloppy: owed.sloppy().to_vec(),
+
             oldest_peer: status.replica.versions.oldest(),
             oldest_client: WIRE_VERSION_OLDEST,
             collections: status.replica.collections.of_ring(status.replica.memory()),

@@ -54,11 +54,18 @@ async fn ask<T: Send + 'static>(
         let now = clock.monotonic();
         // If this node itself has stalled, the reply may be waiting in its socket.
         let has_stalled = now > checked + 2 * interval;
-        if !has_stalled && now >= node.contacts.failing_since(peer, now) + patience {
+        let left =
+            (node.contacts.failing_since(peer, now) + patience).saturating_duration_since(now);
+        if !has_stalled && left.is_zero() {
             return None;
         }
         checked = now;
-        if let Ok(reply) = timeout(interval, &mut reply).await {
+        let pause = if has_stalled {
+            interval
+        } else {
+            interval.min(left)
+        };
+        if let Ok(reply) = timeout(pause, &mut reply).await {
             return Some((peer, reply.ok()?));
         }
         // It may have answered an earlier request, and then died.

@@ -137,9 +137,7 @@ impl Attempt {
                     need: why.need.max(self.not_applied.need),
                     ..why
                 };
-                let has_other_way =
-                    why.refusal == Some(Refusal::NoVote) && self.updates.are_plain_writes();
-                self.refused_for_good += usize::from(is_for_good(why) || has_other_way);
+                self.refused_for_good += usize::from(is_for_good(why));
             }
             // No other home ever had them and this one has not applied them, so they can be given a new start time.
             CallOutcome::HomeReply(Updated::TooOld) if !self.updates.is_open => {

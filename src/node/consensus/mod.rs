@@ -9,7 +9,7 @@
 
 mod attempt;
 mod budget;
-mod catch_up;
+
 mod choice;
 mod forward;
 mod kept_replies;
@@ -32,7 +32,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use thiserror::Error;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
@@ -50,7 +49,6 @@ pub(crate) use self::terms::OpenTerm;
 use super::peers::ring_wait::wait_for_ring;
 use crate::clock::writer_after;
 use crate::context::NodeContext;
-use crate::state::handoff::Owed;
 use crate::trace::Wait;
 use quorate_command::{Change, Reply, StepReply};
 use quorate_core::model::{Backoff, Database, HlcTime, KeyLock, NodeTag, lock};
@@ -70,9 +68,11 @@ pub enum UpdateError {
     /// The update was refused before any home was asked to vote.
     #[error("{0}; nothing was changed")]
     Refused(Refusal),
-    /// The update is a plain write whose time limit had passed.
-    #[error("the write has reached its home nodes too late; nothing was changed")]
-    TooLate,
+    /// The update repeats a `SET` that has met a newer write while a home did not reply.
+    #[error(
+        "the write has met another one while a home node did not reply: it may have taken effect before that one, or not at all"
+    )]
+    Raced,
     /// The update may have been applied, or may still be.
     #[error(
         "a majority of the home nodes did not confirm the update in time: it may have taken effect or not; read the key \
@@ -116,7 +116,6 @@ pub struct Updater(Arc<Inner>);
 
 struct Inner {
     node: Arc<NodeContext>,
-    owed: watch::Receiver<Arc<Owed>>,
     proposer: Proposer,
     keys: Mutex<HashMap<Bytes, VecDeque<Pending>>>,
     /// Keys whose updates are to be decided together.
@@ -135,13 +134,12 @@ struct Pending {
 }
 
 impl Updater {
-    pub(crate) fn new(node: Arc<NodeContext>, owed: watch::Receiver<Arc<Owed>>) -> Self {
+    pub(crate) fn new(node: Arc<NodeContext>) -> Self {
         node.follow_view();
 
         Self(Arc::new_cyclic(|inner| Inner {
             proposer: Proposer::new(Arc::clone(&node), Sources::new(inner, &node)),
             node,
-            owed,
             keys: Mutex::default(),
             fresh: Mutex::default(),
 
@@ -208,9 +206,7 @@ impl Updater {
         let this = self.clone();
         let tasks = &self.0.node.env.tasks;
         let now = self.0.node.env.clock.monotonic();
-        if self.choice_for_key(&key, now) != ProposerChoice::Own
-            || self.0.proposer.is_active(&key)
-            || !self.sloppy_stand_ins(&key).is_empty()
+        if self.choice_for_key(&key, now) != ProposerChoice::Own || self.0.proposer.is_active(&key)
         {
             tasks.spawn(Box::pin(async move { this.work(key, None).await }));
             return;
@@ -352,10 +348,7 @@ impl Updater {
                 lock = self.deliver(&key, changes, reply_to, results);
                 continue;
             }
-            let stand_ins = self.sloppy_stand_ins(&key);
-            if !stand_ins.is_empty() {
-                Box::pin(self.catch_up(&key, stand_ins)).await;
-            }
+
             let mut attempt = self.attempt(&key, changes);
             attempt.has_rival = self.0.proposer.has_rival(&key, attempt.started);
             lock = self.carry_out_and_deliver(&key, attempt, reply_to).await;
@@ -414,7 +407,7 @@ impl Updater {
         let mut held_back = Vec::new();
         for (result, (change, reply_to)) in results.into_iter().zip(pending.by_ref()) {
             let mut result =
-                result.and_then(|reply| change.in_time(reply).ok_or(UpdateError::TooLate));
+                result.and_then(|reply| change.unless_raced(reply).ok_or(UpdateError::Raced));
             if result.as_ref().is_ok_and(Reply::is_out_of_memory) && !change.is_script() {
                 self.0.node.count_refusal();
                 result = Err(UpdateError::NotApplied(QuorumNotMet {

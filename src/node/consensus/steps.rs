@@ -111,7 +111,6 @@ impl Updater {
         until: Instant,
         recalls: &Recalls,
     ) -> Vec<Stepped> {
-        self.catch_up_for_locks(&steps).await;
         let now = self.0.node.env.clock.monotonic();
         // Without a reply, the node is stopping.
         let mut results = vec![Err(UpdateError::Uncertain); steps.len()];
@@ -177,17 +176,6 @@ impl Updater {
         }
         lock(&recalls.0).extend(self.recalls_closed(steps.iter().map(|(key, _)| key)));
         results
-    }
-
-    /// Brings the sloppy writes of the keys that these steps lock.
-    async fn catch_up_for_locks(&self, steps: &[(Bytes, Step)]) {
-        let locks = steps
-            .iter()
-            .filter(|(_, step)| matches!(step, Step::Lock(_) | Step::LockUpTo(..)));
-        let behind = locks
-            .map(|(key, _)| (key, self.sloppy_stand_ins(key)))
-            .filter(|(_, nodes)| !nodes.is_empty());
-        join_all(behind.map(|(key, nodes)| Box::pin(self.catch_up(key, nodes)))).await;
     }
 
     /// Carries out a step in a task of its own.

@@ -45,7 +45,9 @@ pub fn error_text(error: RequestError) -> String {
         RequestError::Write(quorum) if quorum.refusal == Some(Refusal::OutOfMemory) => {
             format!("{OUT_OF_MEMORY} Not all home nodes are full: {error}")
         }
-        RequestError::Update(UpdateError::Uncertain | UpdateError::AnswerLost) => {
+        RequestError::Update(
+            UpdateError::Uncertain | UpdateError::AnswerLost | UpdateError::Raced,
+        ) => {
             format!("UNCERTAIN {error}")
         }
         RequestError::Update(UpdateError::Busy | UpdateError::Locked | UpdateError::Overloaded)

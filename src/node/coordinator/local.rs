@@ -160,8 +160,6 @@ impl<'a> Local<'a> {
                 value,
                 kind: Kind::String,
                 covers: false,
-                origin_age: 0,
-                is_sloppy: false,
             };
             let replica = self.replica;
             let written = if may_wait {

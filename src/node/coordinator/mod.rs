@@ -100,7 +100,7 @@ impl Coordinator {
         channels: Arc<Channels>,
     ) -> Self {
         let shared = Arc::clone(&node);
-        let updater = Updater::new(Arc::clone(&shared), owed.clone());
+        let updater = Updater::new(Arc::clone(&shared));
         node.env
             .tasks
             .spawn_named("the reporter of uses", Arc::clone(&shared).report_uses());

@@ -17,7 +17,7 @@ pub struct Request {
     pub action: Action,
     /// The request's consistency level.
     pub level: Level,
-    /// Whether stand-ins may replace unavailable home nodes (sloppy quorum); never at level `linearizable`.
+    /// Whether stand-ins may count towards a majority (sloppy quorum); never at level `linearizable`.
     pub is_sloppy: bool,
 }
 
@@ -26,19 +26,16 @@ impl Request {
         self.action.is_read()
     }
 
-    /// Whether the request needs consensus: every atomic update does, and every change at level `linearizable`.
-    pub(super) fn is_update(&self) -> bool {
-        match self.action {
-            Action::Update(_) => true,
-            Action::Set(_) | Action::Delete | Action::Expire { .. } => {
-                self.level == Level::Linearizable
-            }
-            Action::Query(_)
-            | Action::Barrier(_)
-            | Action::Get
-            | Action::Dump
-            | Action::Summary
-            | Action::Merge(_) => false,
+    pub(super) const fn is_update(&self) -> bool {
+        matches!(self.action, Action::Update(_))
+    }
+
+    /// Whether stand-ins may count towards the request's majority. At level `one` it promises none.
+    pub(super) const fn counts_stand_ins(&self) -> bool {
+        match self.level {
+            Level::One => true,
+            Level::Quorum | Level::All | Level::LocalQuorum => self.is_sloppy,
+            Level::Linearizable => false,
         }
     }
 

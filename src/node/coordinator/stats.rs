@@ -10,7 +10,6 @@ counters! {
     pub struct CoordinatorStats {
         read_repairs = "read_repairs", "Stale replicas that a read repaired";
         superseded_writes = "superseded_writes", "Writes that met another write of their key, and were retried as an update or with a newer version";
-        split_writes = "split_writes", "Writes retried while the deciding home node did not reply, which may take effect twice";
         uncertain_updates = "updates_uncertain", "Atomic updates that were answered with UNCERTAIN";
         quorums_not_met = "quorums_not_met", "Requests without a quorum";
         hedged_reads = "hedged_reads", "Reads sent to one more replica because another was slower than its own 95th percentile";

@@ -47,6 +47,7 @@ use quorate_core::model::{
 pub use quorate_core::wire::differences::Differences;
 use quorate_core::wire::{Refusal, StopIntent};
 use quorate_env::{Now, give_way};
+use quorate_protocol::DifferenceLog;
 use quorate_protocol::MissedExpiry;
 use quorate_store::{
     Accepted, Applied, CopySource, ExpiryChange, Floors, KeyList, ListedRecord, Origin, Promised,
@@ -68,6 +69,8 @@ pub struct Replica {
     pub flushes: Arc<KnownFlushes>,
     /// Says whether this node may answer for keys.
     pub permit: RingPermit,
+    /// Whether this node takes what is left of a partition that most homes have lost, instead of having it emptied.
+    pub takes_last_copies: AtomicBool,
     /// What waits in an image.
     pub seals: Seals,
     /// What this node reports in surveys.
@@ -87,6 +90,8 @@ pub struct Replica {
     /// Signals that records were lost.
     lost: Notify,
     pub(crate) holds: Holds,
+    /// Shared with this node's proposer.
+    pub(crate) differences: Arc<Mutex<DifferenceLog>>,
     pub(crate) unlocks: unlocks::Unlocks,
     terms: terms::LockingTerms,
 }
@@ -145,10 +150,12 @@ impl Replica {
             sync_state,
             room: Room::default(),
             permit: RingPermit::default(),
+            takes_last_copies: AtomicBool::new(true),
             late_writes: LateWrites::default(),
             waits_for_room: AtomicBool::new(false),
             lost: Notify::new(),
             holds: Holds::default(),
+            differences: Arc::default(),
             unlocks: unlocks::Unlocks::default(),
             terms: terms::LockingTerms::default(),
         }

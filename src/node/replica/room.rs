@@ -784,8 +784,6 @@ mod tests {
                 value: Some(&value),
                 kind: Kind::String,
                 covers: false,
-                origin_age: 0,
-                is_sloppy: false,
             };
             let written = replica.write(key, record, Millis(500));
             std::assert_matches!(written, Ok(Written::Applied(_)), "{number}");

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -215,10 +214,6 @@ impl Keyspace<'_> {
                 Err(_) if place > 0 => return Ok(first_hash(u32::from(partition.0), count)),
                 enough => enough.map_err(RequestError::Read)?,
             }
-            if !replies.is_complete(partition) {
-                let incomplete_reads = &self.coordinator.stats().incomplete_reads;
-                incomplete_reads.fetch_add(1, Ordering::Relaxed);
-            }
             let merged = replies.merge(partition, now, |key| self.node.hasher.hash(key));
             if self.query.kind.is_some() && !replies.agree_on(partition, &merged.keys) {
                 let untyped = KeyQuery {
@@ -243,7 +238,7 @@ impl Keyspace<'_> {
             let is_doubted = |key: &Bytes| doubts_all || merged.doubted.contains(key);
             if doubts_all || !merged.doubted.is_empty() {
                 page.keys
-                    .extend(Box::pin(self.still_live(merged.keys, is_doubted)).await?);
+                    .extend(Box::pin(self.still_live(merged.keys, is_doubted, doubts_all)).await?);
             } else {
                 page.keys.extend(merged.keys);
             }
@@ -281,12 +276,13 @@ impl Keyspace<'_> {
         self,
         mut keys: Vec<FoundKey>,
         is_doubted: impl Fn(&Bytes) -> bool,
+        is_sloppy: bool,
     ) -> Result<Vec<FoundKey>, RequestError> {
         let read = |found: &FoundKey| Request {
             key: found.key.clone(),
             action: Action::Summary,
             level: Level::Quorum,
-            is_sloppy: true,
+            is_sloppy,
         };
         let reads = keys.iter().filter(|found| is_doubted(&found.key)).map(read);
         let ran = self.coordinator.run(reads.collect()).await;

@@ -1,7 +1,7 @@
 //! Results of updates that arrive as differences from a large value that this node holds.
 
 use super::{Caller, ReplicaService};
-use quorate_core::model::{Body, HashedKey, RecordRef, changes};
+use quorate_core::model::{Body, HashedKey, RecordRef, changes, lock};
 use quorate_core::wire::differences::Differences;
 use quorate_core::wire::{Operation, Refusal, call};
 use quorate_store::{Accepted, Proposal};
@@ -66,7 +66,12 @@ impl ReplicaService {
             base: Some(changes.base),
             ..proposal
         };
-        self.accept_entries(key, proposal, changed, ring, caller)
+        let to = proposal.record.stamp();
+        let accepted = self.accept_entries(key, proposal, changed, ring, caller)?;
+        if accepted == Accepted::Accepted {
+            lock(&self.replica.differences).add_accepted(key.hash, changes, to);
+        }
+        Ok(accepted)
     }
 }
 

@@ -490,12 +490,9 @@ impl ReplicaService {
         };
         // Read first: hints that are loaded afterwards would be missing below.
         let is_loaded = self.handoff.is_loaded();
-        let has_sloppy = self
-            .handoff
-            .holds_up_with_sloppy(since, is_leaving(self.self_tag));
+
         let homes = self.handoff.summaries().into_keys();
-        let hints =
-            homes.filter(is_waited_for).count() as u64 + u64::from(!is_loaded || has_sloppy);
+        let hints = homes.filter(is_waited_for).count() as u64 + u64::from(!is_loaded);
         // Leases hold up the change like hints: the next homes could not recall them.
         let hints = hints
             + u64::from(view.phase() == Phase::Copying && self.has_leases_before(view.version()));
@@ -576,15 +573,24 @@ impl ReplicaService {
     /// This node is about to act by an epoch, in which it must copy some partitions again, and others begin empty.
     pub fn prepare_for(&self, record: &RingRecord, cleared: &[PartitionId], fresh: &[PartitionId]) {
         self.replica.begin(cleared);
-        let Some(losses) = &record.losses else { return };
-        self.replica.permit.require(true);
-        self.replica.give_up(&losses.emptied, self.clock.wall());
+        if record.continues() {
+            self.replica.permit.require(true);
+        }
+        let emptied = record
+            .losses
+            .as_ref()
+            .map_or(&[][..], |losses| &losses.emptied);
+        self.replica.give_up(emptied, self.clock.wall());
         self.replica.set_fresh(fresh, record.epoch);
+        let Some(losses) = &record.losses else { return };
         let before = Arc::clone(&self.view.borrow());
         if before.version().checked_add(1) == Some(record.epoch) && self.is_proven(&before) {
             self.replica.set_collected(record.epoch);
         }
-        if losses.is_closed || losses.reopened_in > before.version() {
+        let has_emptied = emptied
+            .last()
+            .is_some_and(|last| last.epoch > before.version());
+        if losses.is_closed || losses.reopened_in > before.version() || has_emptied {
             self.leases.revoke_all();
         }
     }

@@ -20,9 +20,10 @@ impl ReplicaService {
         ready: Option<ReadyRecord>,
         caller: Caller,
     ) -> Result<call::WriteReply, Refusal> {
-        // A hint is old by its nature.
+        if self.abstains(key) {
+            return Err(Refusal::NoVote);
+        }
         if record.expiry.at.is_some()
-            && !record.is_sloppy
             && let Some(hlc) = self.replica.clock.outdates(record, caller.wall)
         {
             let node = NodeTag::NO_WRITER;
@@ -36,6 +37,15 @@ impl ReplicaService {
             }
             written => written.map(Into::into),
         }
+    }
+
+    /// Whether this home takes a plain write only when it is decided. If it took one while it syncs, it could be complete a moment
+    /// later, and make a majority that the writer does not know of.
+    fn abstains(&self, key: HashedKey<'_>) -> bool {
+        !self.replica.is_complete(key.partition)
+            && !self.view.borrow().is_other(key.partition, self.self_tag)
+            // Their writes would go without this home. For 0.4.0; goes in 0.6.0.
+            && !self.replica.versions.has_older_callers()
     }
 
     /// Promises a ballot. `reply` gets the current record, and may run under a lock.

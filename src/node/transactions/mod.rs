@@ -288,12 +288,13 @@ impl Transactions {
 /// The error of a transaction that is not committed. Whether one of its steps was carried out does not matter then.
 const fn not_applied(error: UpdateError) -> UpdateError {
     match error {
-        UpdateError::Uncertain | UpdateError::AnswerLost => UpdateError::Unanswered,
+        UpdateError::Uncertain | UpdateError::AnswerLost | UpdateError::Raced => {
+            UpdateError::Unanswered
+        }
         UpdateError::Busy => UpdateError::Overloaded,
         UpdateError::NotApplied(_)
         | UpdateError::Locked
         | UpdateError::Refused(_)
-        | UpdateError::TooLate
         | UpdateError::Unanswered
         | UpdateError::Overloaded
         | UpdateError::Mergeable

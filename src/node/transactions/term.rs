@@ -16,7 +16,7 @@ use super::work::Location;
 use super::{RetryReason, SHORT_BYTES, Transactions, not_applied};
 use crate::consensus::{OpenTerm, Unlocked, UpdateError};
 use quorate_command::{Reply, State, States, StepReply, TermWrites, Write};
-use quorate_core::model::{HlcTime, TransactionId};
+use quorate_core::model::TransactionId;
 use quorate_protocol::runner::Term;
 
 impl CommitGroup<'_> {
@@ -75,13 +75,12 @@ impl CommitGroup<'_> {
         claims: &mut Vec<KeyClaim>,
     ) -> Result<bool, RetryReason> {
         let transactions = self.transactions;
-        let node = &transactions.0.node;
-        let begun = node.clock.tick(node.env.clock.wall());
+
         let replies = self.prepare(locks).await?;
         if replies.is_empty() {
             return Ok(term.commits() > 0);
         }
-        let writes = transactions.writes_so_far(term, locks, begun).await?;
+        let writes = transactions.writes_so_far(term, locks).await?;
         let is_open = transactions.extend(id, term, writes, locks).await?;
         self.after_commit(&replies).publish().await;
         self.count(&replies);
@@ -101,9 +100,7 @@ impl CommitGroup<'_> {
         let inner = &self.transactions.0;
         let clock = &inner.node.env.clock;
         let to_end = &open.requests.to_end;
-        // Only a new lock fetches a write that waits on a stand-in.
-        let has_hints = |key| !inner.updater.sloppy_stand_ins(key).is_empty();
-        if !self.transactions.may_run_terms() || locks.held.keys().any(|key| has_hints(key)) {
+        if !self.transactions.may_run_terms() {
             return false;
         }
         let mut idle_until = None;
@@ -134,12 +131,11 @@ impl CommitGroup<'_> {
 }
 
 impl Transactions {
-    /// The writes of a term, with those of a group that has begun at this time.
+    /// The writes of a term, with those of its present group.
     async fn writes_so_far(
         &self,
         term: &Term<Instant>,
         locks: &mut LockSet<'_>,
-        begun: HlcTime,
     ) -> Result<TermWrites, RetryReason> {
         let mut writes = term.committed().clone();
         let states = locks.held.keys().filter_map(|key| locks.states.of(key));
@@ -149,13 +145,13 @@ impl Transactions {
         if is_long {
             let mut states = std::mem::take(&mut locks.states);
             let added = self.0.node.env.tasks.offload(move || {
-                writes.add(&mut states, begun);
+                writes.add(&mut states);
                 (writes, states)
             });
             // The node is stopping.
             (writes, locks.states) = added.await.map_err(|_| UpdateError::Overloaded)?;
         } else {
-            writes.add(&mut locks.states, begun);
+            writes.add(&mut locks.states);
         }
         writes.0.extend(self.ledger_writes(locks));
         let bytes = decision_bytes(writes.0.iter());

@@ -1,4 +1,4 @@
-//! The differences that a proposer has sent lately, for homes that have missed some of them.
+//! The differences that a node has sent or accepted lately, for homes that have missed some of them.
 
 use std::collections::VecDeque;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Proposed;
 use quorate_core::model::{Body, Kind, Stamp};
+use quorate_core::wire::differences::Differences;
 
 /// The latest differences of all keys, up to [`BYTES_MAX`] or a part of their value.
 #[derive(Debug, Default)]
@@ -19,10 +20,20 @@ struct Logged {
     key_hash: u64,
     from: Stamp,
     to: Stamp,
-    kind: Kind,
-    difference: Bytes,
+    /// Each with the kind of its result.
+    steps: Vec<(Kind, Bytes)>,
     /// The size of the log at which this entry is dropped.
     log_bytes_max: usize,
+}
+
+impl Logged {
+    fn bytes(&self) -> usize {
+        let steps = self
+            .steps
+            .iter()
+            .map(|step| size_of_val(step) + step.1.len());
+        size_of::<Self>() + steps.sum::<usize>()
+    }
 }
 
 impl DifferenceLog {
@@ -32,20 +43,34 @@ impl DifferenceLog {
         else {
             return;
         };
-        self.bytes += size_of::<Logged>() + difference.len();
-        self.entries.push_back(Logged {
+        self.push(Logged {
             key_hash,
             from: *from,
             to: proposed.record.stamp(),
-            kind: proposed.record.kind,
-            difference: difference.clone(),
+            steps: vec![(proposed.record.kind, difference.clone())],
             log_bytes_max: BYTES_MAX.max(proposed.record.value_bytes() / VALUE_PART),
         });
+    }
+
+    /// Remembers what this home has accepted. If their proposer fails, another home may lack just these.
+    pub fn add_accepted(&mut self, key_hash: u64, differences: &Differences, to: Stamp) {
+        self.push(Logged {
+            key_hash,
+            from: differences.base,
+            to,
+            steps: differences.steps.clone(),
+            log_bytes_max: BYTES_MAX,
+        });
+    }
+
+    fn push(&mut self, logged: Logged) {
+        self.bytes += logged.bytes();
+        self.entries.push_back(logged);
         while let Some(oldest) = self
             .entries
             .pop_front_if(|oldest| self.bytes > oldest.log_bytes_max)
         {
-            self.bytes -= size_of::<Logged>() + oldest.difference.len();
+            self.bytes -= oldest.bytes();
         }
     }
 
@@ -56,7 +81,7 @@ impl DifferenceLog {
         let mut earlier = self.entries.iter().rev();
         while to > from {
             let logged = earlier.find(|logged| logged.key_hash == key_hash && logged.to == to)?;
-            chain.push((logged.kind, logged.difference.clone()));
+            chain.extend(logged.steps.iter().rev().cloned());
             to = logged.from;
         }
         chain.reverse();

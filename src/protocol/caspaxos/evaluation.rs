@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::lineage::{UnrecordedReplies, Verdict};
 use super::{Lineage, Promise, Proposed, Updated, Updates};
 use quorate_command::PANICKED;
-use quorate_command::{Bounds, Change, Context, Limit, Reply, State, Step, TOO_LATE};
+use quorate_command::{Bounds, Change, Context, Limit, RACED, Reply, State};
 use quorate_core::model::Panic;
 use quorate_core::model::{Body, Database, Flushes, Kind, Lead, Millis, Record, Version};
 use quorate_core::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal, RepliesId};
@@ -205,10 +205,7 @@ impl Evaluation {
         let record = self.on.record.as_ref();
         let mut panicked = Vec::new();
         loop {
-            let mut state = State::of(record, self.now).under(self.ballot, self.is_ordered);
-            if record.is_none() {
-                state.set_missing_since(self.on.floor.max(self.flushed));
-            }
+            let state = State::of(record, self.now).under(self.ballot, self.is_ordered);
             // Updates join the lineage only after their last change.
             let before = (self.of.len() > 1).then(|| lineage.clone());
             let panics = panicked.len();
@@ -342,8 +339,14 @@ impl Evaluation {
                 progress.uses_lineage = true;
                 return Reply::Ok;
             }
-            if write.until.is_some_and(|until| until < self.ballot.hlc) {
-                return TOO_LATE;
+            // A newer write, a flush or an eviction may have replaced it, and none of these leaves a trace of that.
+            let held = self
+                .on
+                .record
+                .as_ref()
+                .map_or(self.on.floor, |record| record.version);
+            if write.may_be_seen && write.tried <= Some(held.max(self.flushed)) {
+                return RACED;
             }
         }
         let grown = progress
@@ -358,19 +361,11 @@ impl Evaluation {
                 .min(reply_bytes.unwrap_or(usize::MAX)),
             ..self.bounds
         };
-        let reply = change.make_after(
+        change.make_after(
             &self.flushes,
             &mut progress.state,
             Context { bounds, ..context },
-        );
-        if let Change::Step(Step::Replay(write)) = change
-            && write.stamp.value.is_sent_once()
-            && progress.state.stems_from(write)
-        {
-            // Its coordinator may still repeat it as an update.
-            progress.lineage.add_plain(write.stamp.value);
-        }
-        reply
+        )
     }
 }
 

@@ -546,8 +546,8 @@ impl UpdateOp {
         *is_any_syncing
             && left < self.plan.need
             && self.is_preparing()
-            && (self.of.iter().all(Updates::are_plain_writes)
-                || (self.plan.is_ordered && !self.has_proposed))
+            && self.plan.is_ordered
+            && !self.has_proposed
     }
 
     /// Ends the present round. If it has proposed a result, that may still be decided.

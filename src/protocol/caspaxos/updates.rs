@@ -65,14 +65,6 @@ impl Updates {
             .any(|(_, replies)| !are_always_recorded(replies))
     }
 
-    /// Whether all of the updates are plain writes, which have another way to succeed if too few homes vote.
-    #[must_use]
-    pub fn are_plain_writes(&self) -> bool {
-        self.changes
-            .iter()
-            .all(|change| matches!(change, Change::Plain(_)))
-    }
-
     /// Whether a ballot is new enough for these updates.
     pub(super) fn are_before(&self, ballot: Version) -> bool {
         let is_after =

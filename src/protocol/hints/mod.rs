@@ -3,10 +3,7 @@
 //!
 //! A hint for a key replaces an older one for the same home, and moves to the end of its queue: queues
 //! are in order of age. The bytes of all hints together are limited, and so is the age of each hint.
-//!
-//! A [sloppy](Record::is_sloppy) hint waits in a queue of its own until the homes have put it in order with their updates.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -227,8 +224,6 @@ pub struct Ended {
 pub struct HintSummary {
     /// The number of hints.
     pub count: u64,
-    /// How many of the hints are [sloppy](Record::is_sloppy).
-    pub sloppy: u64,
     /// The size of the hints in bytes.
     pub bytes: u64,
     /// When the oldest hint was stored.
@@ -246,24 +241,21 @@ pub struct HintQueues {
 #[derive(Debug, Default)]
 struct Queue {
     hints: LinkedHashMap<Box<[u8]>, Hint>,
-    sloppy: LinkedHashMap<Box<[u8]>, Hint>,
+
     bytes: u64,
 }
 
 impl Queue {
     fn get(&self, key: &[u8]) -> Option<&Hint> {
-        self.hints.get(key).or_else(|| self.sloppy.get(key))
+        self.hints.get(key)
     }
 
     fn iter(&self) -> impl Iterator<Item = (&[u8], &Hint)> {
-        self.hints
-            .iter()
-            .chain(&self.sloppy)
-            .map(|(key, hint)| (&key[..], hint))
+        self.hints.iter().map(|(key, hint)| (&key[..], hint))
     }
 
     fn count(&self) -> u64 {
-        (self.hints.len() + self.sloppy.len()) as u64
+        self.hints.len() as u64
     }
 }
 
@@ -303,12 +295,11 @@ impl HintQueues {
             let missed = Missed::Write(merged);
             return self.put(home, key, Hint { missed, since }, prior);
         }
-        if write.is_some_and(|write| rank(write.header(), record).is_gt()) {
+        if write.is_some_and(|write| write.stamp() > record.stamp()) {
             return Kept::Superseded(prior);
         }
         // Copied: a slice would keep the whole received frame in memory.
-        let mut record = record.to_record();
-        inherit_mark(&mut record, write);
+        let record = record.to_record();
         let missed = match held {
             Some(held) => held.then_write(record),
             None => Missed::Write(record),
@@ -344,13 +335,11 @@ impl HintQueues {
 
     /// Adds a hint that was stored before, for example on disk. Of several for one key the newest
     /// stays, in whatever order they are added.
-    pub fn restore(&mut self, home: NodeTag, key: &[u8], mut hint: Hint) {
+    pub fn restore(&mut self, home: NodeTag, key: &[u8], hint: Hint) {
         let held = self.get(home, key).and_then(|held| held.missed.write());
-        if let Missed::Write(record) | Missed::ExpiryThenWrite(_, record) = &mut hint.missed {
-            inherit_mark(record, held);
-        }
+
         let both = held.zip(hint.missed.write());
-        let order = both.map(|(held, other)| rank(held.header(), other.header()));
+        let order = both.map(|(held, other)| held.stamp().cmp(&other.stamp()));
         if let Some(merged) = both.and_then(|(held, other)| merged(held.into(), other.into())) {
             let missed = Missed::Write(merged);
             return self.replace(home, key, Hint { missed, ..hint });
@@ -390,9 +379,7 @@ impl HintQueues {
     pub fn read(&self, key: &[u8]) -> Option<&Record> {
         let hints = self.homes.values().filter_map(|queue| queue.get(key));
         let records = hints.filter_map(|hint| hint.missed.write());
-        records.max_by(|one, other| {
-            rank(one.header(), other.header()).then(one.is_sloppy.cmp(&other.is_sloppy))
-        })
+        records.max_by_key(|record| record.stamp())
     }
 
     /// The mergeable writes stored for a key, for all homes together.
@@ -410,56 +397,12 @@ impl HintQueues {
         self.homes.get(&home)?.get(key)
     }
 
-    /// The oldest hints for a home that are not sloppy, up to about this many bytes.
+    /// The oldest hints for a home, up to about this many bytes.
     #[must_use]
     pub fn oldest(&self, home: NodeTag, bytes_max: u64) -> Vec<(Bytes, Missed)> {
         self.homes
             .get(&home)
             .map_or_default(|queue| first(&queue.hints, bytes_max))
-    }
-
-    /// The next sloppy hints for a home, up to about this many bytes. They move to the end of their queue.
-    pub fn next_sloppy(&mut self, home: NodeTag, bytes_max: u64) -> Vec<(Bytes, Hint)> {
-        let Some(queue) = self.homes.get_mut(&home) else {
-            return Vec::new();
-        };
-        let keys = first(&queue.sloppy, bytes_max).into_iter();
-        keys.filter_map(|(key, _)| {
-            queue
-                .sloppy
-                .to_back(&key[..])
-                .map(|hint| (key, hint.clone()))
-        })
-        .collect()
-    }
-
-    /// The homes have put the hint with this stamp in order. From now on it is like any other.
-    pub fn unmark(&mut self, home: NodeTag, key: &[u8], stamp: Stamp) {
-        if let Some(mut hint) = self
-            .get(home, key)
-            .filter(|hint| hint.missed.stamp() == stamp)
-            .cloned()
-            && let Missed::Write(record) | Missed::ExpiryThenWrite(_, record) = &mut hint.missed
-        {
-            record.is_sloppy = false;
-            self.replace(home, key, hint);
-        }
-    }
-
-    /// For how many homes there are sloppy hints.
-    #[must_use]
-    pub fn sloppy_homes(&self) -> usize {
-        self.homes
-            .values()
-            .filter(|queue| !queue.sloppy.is_empty())
-            .count()
-    }
-
-    /// Like [`Self::has_older`], for the sloppy hints of all homes.
-    #[must_use]
-    pub fn has_older_sloppy(&self, time: Millis, now: Millis) -> bool {
-        let mut hints = self.homes.values().flat_map(|queue| queue.sloppy.values());
-        hints.any(|hint| hint.since < time || hint.since > now)
     }
 
     /// Removes a hint if it still has this stamp. Returns whether it did.
@@ -484,12 +427,7 @@ impl HintQueues {
             return Vec::new();
         };
         self.bytes -= queue.bytes;
-        queue
-            .hints
-            .into_iter()
-            .chain(queue.sloppy)
-            .map(|(key, _)| key)
-            .collect()
+        queue.hints.into_iter().map(|(key, _)| key).collect()
     }
 
     /// Removes the hints for which `is_gone` returns true. Returns their homes and keys.
@@ -549,22 +487,16 @@ impl HintQueues {
     pub fn summaries(&self) -> BTreeMap<NodeTag, HintSummary> {
         let summary = |queue: &Queue| HintSummary {
             count: queue.count(),
-            sloppy: queue.sloppy.len() as u64,
+
             bytes: queue.bytes,
-            oldest: queue
-                .hints
-                .front()
-                .into_iter()
-                .chain(queue.sloppy.front())
-                .map(|(_, hint)| hint.since)
-                .min(),
+            oldest: queue.hints.front().map(|(_, hint)| hint.since),
         };
         let homes = self.homes.iter();
         homes.map(|(&home, queue)| (home, summary(queue))).collect()
     }
 
     /// Whether there is a hint for this home that was stored before `time`, or so it seems: also one from before the clock
-    /// was set back. Sloppy ones do not count.
+    /// was set back.
     #[must_use]
     pub fn has_older(&self, home: NodeTag, time: Millis, now: Millis) -> bool {
         let queue = self.homes.get(&home);
@@ -607,21 +539,14 @@ impl HintQueues {
         self.take(home, key);
         let bytes = size(key, &hint);
         let queue = self.homes.entry(home).or_default();
-        if hint.missed.write().is_some_and(|record| record.is_sloppy) {
-            queue.sloppy.insert(key.into(), hint);
-        } else {
-            queue.hints.insert(key.into(), hint);
-        }
+        queue.hints.insert(key.into(), hint);
         queue.bytes += bytes;
         self.bytes += bytes;
     }
 
     fn take(&mut self, home: NodeTag, key: &[u8]) -> Option<Hint> {
         let queue = self.homes.get_mut(&home)?;
-        let hint = queue
-            .hints
-            .remove(key)
-            .or_else(|| queue.sloppy.remove(key))?;
+        let hint = queue.hints.remove(key)?;
         let bytes = size(key, &hint);
         queue.bytes -= bytes;
         self.bytes -= bytes;
@@ -630,27 +555,6 @@ impl HintQueues {
             self.homes.remove(&home);
         }
         Some(hint)
-    }
-}
-
-/// Orders two hints of a key. A sloppy write comes after all updates of what it has replaced.
-fn rank(one: RecordRef<'_>, other: RecordRef<'_>) -> Ordering {
-    let by_stamp = one.stamp().cmp(&other.stamp());
-    if one.is_sloppy || other.is_sloppy {
-        one.origin().cmp(&other.origin()).then(by_stamp)
-    } else {
-        by_stamp
-    }
-}
-
-/// A plain write that takes the place of a sloppy one must replace the same content, and may be undecided itself.
-fn inherit_mark(record: &mut Record, replaced: Option<&Record>) {
-    if replaced.is_some_and(|replaced| replaced.is_sloppy)
-        && record.version.is_plain()
-        && !record.kind.is_mergeable()
-    {
-        record.is_sloppy = true;
-        record.covers |= record.is_value();
     }
 }
 

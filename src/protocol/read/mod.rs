@@ -38,6 +38,7 @@ pub use plan::{OtherHomes, ReadAction, ReadPlan, ReadReply, StandIns, Want};
 
 /// The read of one key.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
 pub struct ReadOp {
     plan: ReadPlan,
     /// The homes, then their stand-ins.
@@ -69,6 +70,8 @@ pub struct ReadOp {
     fetches_left: u8,
     /// How many of the replies must come from homes that are not syncing.
     synced_min: u8,
+    /// Stand-ins count towards `synced_min` too.
+    is_sloppy: bool,
 }
 
 /// Which record belongs to the reply.
@@ -135,6 +138,7 @@ impl ReadOp {
             verdict: FloorVerdict::Met,
             fetches_left,
             synced_min: 0,
+            is_sloppy: true,
         };
         if plan.first < homes {
             op.first_request(plan.first);
@@ -153,9 +157,11 @@ impl ReadOp {
         op
     }
 
-    /// Makes the read fail rather than rely on homes that are syncing.
+    /// Makes the read fail rather than rely on homes that are syncing. Unless it `is_sloppy`, that holds for stand-ins too. Both
+    /// still count beyond a majority.
     #[must_use]
-    pub fn synced_only(mut self) -> Self {
+    pub fn synced_only(mut self, is_sloppy: bool) -> Self {
+        self.is_sloppy = is_sloppy;
         self.synced_min = self.plan.need.min(self.count(|_| true) / 2 + 1);
         self
     }
@@ -505,15 +511,6 @@ impl ReadOp {
         }));
     }
 
-    /// The stand-ins of a [sloppy](Self::was_sloppy) read do not count after all, so it has failed.
-    pub fn discount_stand_ins(&mut self) {
-        self.outcome = Some(Err(QuorumNotMet {
-            need: self.plan.need,
-            got: self.count(Replica::has_replied),
-            refusal: self.refusal,
-        }));
-    }
-
     /// The result for the caller; `None` until [`ReadAction::Finished`].
     #[must_use]
     pub const fn outcome(&self) -> Option<&Result<Option<Summary>, QuorumNotMet>> {
@@ -672,6 +669,7 @@ impl ReadOp {
         }
         let syncing = self.count(|home| home.has_replied() && !home.is_synced);
         if !self.plan.strict
+            && (self.is_sloppy || self.count(Replica::has_replied) >= self.synced_min + syncing)
             && self.replied_or_stood_in() >= self.plan.need.max(self.synced_min + syncing)
         {
             return true;

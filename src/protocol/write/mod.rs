@@ -9,9 +9,9 @@
 //! Two homes that coordinate writes of one key can supersede each other for ever, as each applies its own first. So a
 //! write that was superseded a few times backs off: it fails, and its driver retries it after a pause.
 //!
-//! Sloppy quorum (*Dynamo*, SOSP 2007): a home that fails or is late is replaced by a
-//! stand-in. The stand-in stores the record as a hint for the home, and its acknowledgement counts for
-//! the home. A home and its stand-in count once.
+//! A home that fails or is late is replaced by a stand-in, which stores the record as a hint for it. Its acknowledgement counts
+//! for the home once a majority of the homes has the write, and in a sloppy quorum (*Dynamo*, SOSP 2007) at any time. A home
+//! and its stand-in count once.
 
 mod once;
 
@@ -39,7 +39,7 @@ pub enum WriteAction {
         /// The home.
         home: usize,
     },
-    /// A write-back: send the record to this home again, now that it is decided.
+    /// A write-back: send the record to this home, now that it is decided.
     Copy {
         /// The home.
         home: usize,
@@ -55,7 +55,7 @@ pub struct WritePlan {
     pub need: u8,
     /// The replicas whose acknowledgements count. The record is sent to all replicas.
     pub voters: JointVoters,
-    /// Whether other nodes may stand in for homes.
+    /// Whether stand-ins may count towards a majority.
     pub is_sloppy: bool,
 }
 
@@ -64,8 +64,6 @@ pub struct WritePlan {
 pub struct WriteOp {
     plan: WritePlan,
     stage: Stage,
-    /// Homes whose stand-ins must wait for the votes of the others.
-    postponed: u32,
     /// Homes that are down or have timed out.
     absent: Voters,
     /// The homes, then the current and former stand-ins.
@@ -111,6 +109,8 @@ enum State {
     Superseded,
     /// An update or a transaction is in progress on the replica.
     Promised,
+    /// The replica gets the record when it is decided: it is late, or has replied that it is syncing.
+    Spared,
     Failed,
 }
 
@@ -127,7 +127,7 @@ impl WriteOp {
         Self {
             plan,
             stage: Stage::Restamping,
-            postponed: 0,
+
             absent: Voters::NOBODY,
             replicas: std::iter::repeat_n(Replica::default(), homes).collect(),
             homes,
@@ -386,6 +386,12 @@ impl WriteOp {
         refusal: Option<Refusal>,
         actions: &mut Vec<WriteAction>,
     ) {
+        let was_vote = self.stage != Stage::Restamping
+            && replica < self.homes
+            && !self.replicas[replica].is_copied_to;
+        if was_vote && refusal == Some(Refusal::NoVote) {
+            return self.on_vote(replica, State::Spared, actions);
+        }
         self.refusal = self.refusal.or(refusal);
         if version == self.version() {
             self.replicas[replica].state = State::Failed;
@@ -421,7 +427,7 @@ impl WriteOp {
         if self.outcome.is_some() {
             return;
         }
-        if self.stage != Stage::Voting && self.count(Replica::has_applied) >= self.plan.need {
+        if !self.is_undecided() && self.count(Replica::has_applied) >= self.plan.need {
             self.succeed(actions);
         } else {
             self.fail(actions);
@@ -441,13 +447,11 @@ impl WriteOp {
     }
 
     /// Requests a stand-in if the home may have another one; returns whether it did.
-    fn seek(&mut self, home: usize, actions: &mut Vec<WriteAction>) -> bool {
-        if self.stage == Stage::Voting {
-            self.postponed |= replica_bit(home);
+    fn seek(&self, home: usize, actions: &mut Vec<WriteAction>) -> bool {
+        if self.is_undecided() {
             return false;
         }
-        let may = self.plan.is_sloppy
-            && (self.without_stand_in | self.given_up) & replica_bit(home) == 0
+        let may = (self.without_stand_in | self.given_up) & replica_bit(home) == 0
             // The caller has the reply that the write failed: it must not spread further.
             && !matches!(self.outcome, Some(Err(_)))
             && !self.is_stood_in_for(home);
@@ -512,7 +516,11 @@ impl WriteOp {
         let got = self.count(Replica::has_applied);
         // To a client, "out of memory" means that nothing was written. A replica that did not reply may have
         // written it.
-        let is_certain = self.refused_by.count_ones() as usize == self.replicas.len();
+        let asked = self
+            .replicas
+            .iter()
+            .filter(|replica| replica.state != State::Spared);
+        let is_certain = self.refused_by.count_ones() as usize == asked.count();
         let is_about_memory =
             |refusal: &Refusal| matches!(refusal, Refusal::OutOfMemory | Refusal::ExceedsMemory);
         let is_true = |refusal: &Refusal| !is_about_memory(refusal) || got > 0 || is_certain;
@@ -526,8 +534,9 @@ impl WriteOp {
 
     /// The number of homes for which this is true, or for whose stand-in it is, if that counts.
     fn count(&self, is_so: impl Fn(&Replica) -> bool) -> u8 {
-        if self.replicas.len() == self.homes {
-            return self.homes_that(is_so);
+        let homes = self.homes_that(&is_so);
+        if self.replicas.len() == self.homes || (!self.plan.is_sloppy && homes < self.majority()) {
+            return homes;
         }
         let is_by_stand_in = |home: usize| {
             self.replicas.iter().any(|replica| {

@@ -4,15 +4,15 @@
 //! back until it has w acknowledgements. If that is no longer possible, the caller repeats it as an update, which finds out
 //! from the lineage whether another update has built on it. No read can have returned it: that needs a majority too.
 //!
-//! If the homes disagree, the last one is waited for until it is down or has timed out. Giving up earlier could repeat a
-//! write that was seen, and calling it a success could lose it to an earlier write from a faster clock. For the same reason
-//! stand-ins and syncing homes count only when there is no majority without them.
+//! If the homes disagree, the last one is waited for until it is down or has timed out. It may have accepted the write, and a
+//! client may have read that. So the update then does not write over anything newer, and the result is uncertain. To keep this
+//! rare, a home that is already late is not asked to vote. Stand-ins and syncing homes never vote.
 //!
 //! While the homes change, the side that reads ask decides: every quorum of that time includes a majority of it.
 
-use super::{State, WriteAction, WriteOp};
+use super::{Replica, State, WriteAction, WriteOp};
 use crate::plain::FirstTry;
-use crate::quorum::{count, replica_bit};
+use crate::quorum::{Voters, count, replica_bit};
 use quorate_core::wire::Refusal;
 
 /// What a write does with the replies of replicas.
@@ -22,8 +22,6 @@ pub(super) enum Stage {
     Restamping,
     /// The write waits for a majority of the homes.
     Voting,
-    /// No majority can vote, but none has refused. Stand-ins and syncing homes count.
-    Sloppy,
     /// The write is decided and is being written back. A replica that holds something newer counts as having applied it.
     Copying,
     /// The write has to be repeated as an update.
@@ -48,6 +46,18 @@ impl WriteOp {
         self
     }
 
+    /// Lets homes that are late get the write only when it is decided, if the others can decide it. Call it before anything is sent.
+    pub fn spare(&mut self, late: Voters) {
+        if self.stage == Stage::Voting
+            && self.deciding(|home| !late.contains(home)) >= self.majority()
+        {
+            for home in (0..self.homes).filter(|home| late.contains(*home)) {
+                self.replicas[home].state = State::Spared;
+                self.replicas[home].is_late = true;
+            }
+        }
+    }
+
     /// A home that is syncing has applied the record.
     pub fn on_stored(&mut self, home: usize, actions: &mut Vec<WriteAction>) {
         self.on_vote(home, State::Stored, actions);
@@ -64,7 +74,7 @@ impl WriteOp {
     /// Whether the write is sent once, and no majority is known to have accepted it.
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
-        matches!(self.stage, Stage::Voting | Stage::Sloppy | Stage::Refused)
+        matches!(self.stage, Stage::Voting | Stage::Refused)
     }
 
     /// Whether the write is decided, and must keep its version if it is retried.
@@ -88,31 +98,36 @@ impl WriteOp {
     /// How the write goes on after it has failed; `None`: it does not. `may_reconnect`: a home that has failed may answer in
     /// a moment.
     pub fn first_try(&self, may_reconnect: bool) -> Option<FirstTry> {
-        if self.is_refused() && self.lacks_majority() && !may_reconnect {
+        if self.is_refused() && self.plan.is_sloppy && self.lacks_majority() {
             return Some(FirstTry::NoMajority);
         }
-        (self.is_refused() || (self.is_undecided() && may_reconnect))
-            .then(|| FirstTry::Undecided(self.version()))
+        let version = self.version();
+        (self.is_refused() || (self.is_undecided() && may_reconnect)).then(|| FirstTry::Undecided {
+            version,
+            may_be_seen: self.may_be_seen(),
+        })
     }
 
-    /// Whether so many homes have failed that an update would find no majority either.
-    #[must_use]
-    pub(crate) fn lacks_majority(&self) -> bool {
-        self.refusal.is_none()
-            && self.deciding(|home| self.replicas[home].state != State::Failed) < self.majority()
+    /// Whether so many homes have failed or are syncing that an update would find no majority either.
+    fn lacks_majority(&self) -> bool {
+        let may_vote = |home: usize| match self.replicas[home].state {
+            State::Waiting => !self.absent.contains(home),
+            State::Spared => self.replicas[home].is_late,
+            State::Stored | State::Failed => false,
+            State::Applied | State::Overtaken | State::Superseded | State::Promised => true,
+        };
+        self.refusal != Some(Refusal::OtherRing) && self.deciding(may_vote) < self.majority()
     }
 
-    /// Whether the write was refused although a majority may have accepted it, counting the homes that did not reply. It may
-    /// then take effect twice.
-    #[must_use]
-    pub fn is_split(&self) -> bool {
+    /// Whether a majority may have accepted the write, counting the homes that did not reply.
+    fn may_be_seen(&self) -> bool {
         let may_hold = |home: usize| {
             matches!(
                 self.replicas[home].state,
-                State::Applied | State::Waiting | State::Failed
+                State::Applied | State::Stored | State::Waiting | State::Failed
             ) && self.refused_by & replica_bit(home) == 0
         };
-        self.is_refused() && self.deciding(may_hold) >= self.majority()
+        self.deciding(may_hold) >= self.majority()
     }
 
     pub(super) fn on_vote(&mut self, replica: usize, state: State, actions: &mut Vec<WriteAction>) {
@@ -133,40 +148,53 @@ impl WriteOp {
         let is_awaited = |home: usize| {
             self.replicas[home].state == State::Waiting && !self.absent.contains(home)
         };
-        let has_refused = |state| {
-            matches!(
-                state,
-                State::Overtaken | State::Superseded | State::Promised
-            )
-        };
         let majority = self.majority();
         if accepted >= majority {
             self.stage = Stage::Copying;
-            (0..self.replicas.len()).for_each(|replica| self.copy_to(replica, actions));
-        } else if self.stage == Stage::Voting && accepted + self.deciding(is_awaited) >= majority {
-            return false;
-        } else if self.refusal == Some(Refusal::OtherRing)
-            || self
+            for home in 0..self.homes {
+                self.copy_to(home, actions);
+                let replica = self.replicas[home];
+                let is_missed = replica.state == State::Failed && self.wants_hint(home);
+                if replica.is_late || is_missed {
+                    self.seek(home, actions);
+                }
+            }
+            return true;
+        }
+        if accepted + self.deciding(is_awaited) < majority {
+            if self.has_other_way() {
+                self.stage = Stage::Refused;
+                self.fail(actions);
+            } else if self
                 .replicas
                 .iter()
-                .any(|replica| has_refused(replica.state))
-        {
-            self.stage = Stage::Refused;
-            self.fail(actions);
-            return false;
-        } else {
-            self.stage = Stage::Sloppy;
-        }
-        let postponed = std::mem::take(&mut self.postponed);
-        for home in (0..self.homes).filter(|home| postponed & replica_bit(*home) != 0) {
-            if self.replicas[home].is_late || self.replicas[home].state == State::Failed {
-                self.seek(home, actions);
+                .all(|replica| replica.state != State::Waiting)
+            {
+                // The error reports how many acknowledged, so all must have replied.
+                self.fail(actions);
             }
         }
-        true
+        false
     }
 
-    /// Makes up for a replica's refusal of a write that is decided.
+    /// Whether a home that has failed would take the write later.
+    fn wants_hint(&self, home: usize) -> bool {
+        let is_lasting = |refusal: Refusal| refusal.is_final() || refusal == Refusal::OtherRing;
+        self.refused_by & replica_bit(home) == 0 || !self.refusal.is_some_and(is_lasting)
+    }
+
+    /// Whether an update or stand-ins may succeed where the votes have not.
+    fn has_other_way(&self) -> bool {
+        let is_final = self.refusal.is_some_and(Refusal::is_final);
+        let may_pass = |replica: &Replica| match replica.state {
+            State::Overtaken | State::Superseded | State::Promised => true,
+            State::Stored | State::Spared => !is_final,
+            State::Waiting | State::Applied | State::Failed => self.plan.is_sloppy && !is_final,
+        };
+        self.refusal == Some(Refusal::OtherRing) || self.replicas.iter().any(may_pass)
+    }
+
+    /// Passes a write that is decided to a replica that has refused it, or was spared.
     fn copy_to(&mut self, number: usize, actions: &mut Vec<WriteAction>) {
         let replica = &mut self.replicas[number];
         match replica.state {
@@ -176,7 +204,7 @@ impl WriteOp {
                 replica.state = State::Failed;
                 self.patience = 0;
             }
-            State::Promised => {
+            State::Promised | State::Spared => {
                 replica.state = State::Waiting;
                 replica.is_copied_to = true;
                 actions.push(WriteAction::Copy { home: number });
@@ -192,7 +220,7 @@ impl WriteOp {
         })
     }
 
-    fn majority(&self) -> u8 {
+    pub(super) fn majority(&self) -> u8 {
         self.deciding(|_| true) / 2 + 1
     }
 }
@@ -208,14 +236,18 @@ mod tests {
         node: NodeTag(2),
     };
 
-    /// Votes of the homes in their order: accepted, newer, later write of the same writer, promised, syncing, down, late.
-    fn after(votes: &str, need: u8) -> (WriteOp, Vec<WriteAction>) {
+    /// Votes of the homes in their order: accepted, newer, later write of the same writer, promised, stored while syncing, no
+    /// vote, down, late, known to be late.
+    fn with(is_sloppy: bool, votes: &str, need: u8) -> (WriteOp, Vec<WriteAction>) {
         let plan = WritePlan {
             need,
             voters: JointVoters::EVERYONE,
-            is_sloppy: true,
+            is_sloppy,
         };
         let mut op = WriteOp::new(3, plan, OWN).sent_once();
+        op.spare(Voters::those(votes.len(), |home| {
+            votes.as_bytes()[home] == b'k'
+        }));
         let mut actions = Vec::new();
         let newer = |node| Prior {
             live: true,
@@ -231,6 +263,7 @@ mod tests {
                 'w' => op.on_superseded(home, OWN, newer(OWN.node), &mut actions),
                 'p' => op.on_promised(home, OWN, Version::default(), &mut actions),
                 's' => op.on_stored(home, &mut actions),
+                'v' => op.on_failed(home, OWN, Some(Refusal::NoVote), &mut actions),
                 _ => op.on_late(home, &mut actions),
             }
             if vote == 'd' {
@@ -240,36 +273,65 @@ mod tests {
         (op, actions)
     }
 
+    fn after(votes: &str, need: u8) -> (WriteOp, Vec<WriteAction>) {
+        with(false, votes, need)
+    }
+
     #[test]
     fn a_majority_decides_and_a_split_waits_for_the_last_home() {
-        for votes in ["aa", "ana", "pww", "ss", "asd"] {
+        for votes in ["aa", "ana", "pww", "kaa", "vaa"] {
             std::assert_matches!(after(votes, 2).0.outcome(), Some(Ok(_)), "{votes}");
         }
-        for votes in ["an", "aw", "apl", "as", "ad", "all"] {
+        for votes in ["an", "aw", "apl", "as", "ad", "all", "add", "kka"] {
             assert_eq!(after(votes, 2).1, [], "{votes}");
         }
-        for votes in ["np", "anp", "asn", "awn", "and"] {
+        for votes in [
+            "np", "anp", "asn", "awn", "and", "ss", "asd", "kan", "van", "vv",
+        ] {
             let (op, actions) = after(votes, 2);
-            assert!(
-                op.is_refused() && actions == [WriteAction::Finished],
-                "{votes}"
-            );
-            assert_eq!(op.is_split(), votes == "and");
+            assert_eq!(actions, [WriteAction::Finished], "{votes}");
+            let may_be_seen = ["and", "asn", "ss", "asd"].contains(&votes);
+            let expected = FirstTry::Undecided {
+                version: OWN,
+                may_be_seen,
+            };
+            assert_eq!(op.first_try(false), Some(expected), "{votes}");
         }
     }
 
     #[test]
-    fn stand_ins_count_once_a_majority_is_down() {
-        let (mut op, mut actions) = after("add", 2);
-        assert_eq!(actions, [1, 2].map(|home| WriteAction::StandIn { home }));
+    fn a_sloppy_write_without_a_majority_is_left_to_stand_ins() {
+        for votes in ["add", "avd", "ss"] {
+            let (op, actions) = with(true, votes, 2);
+            assert_eq!(actions, [WriteAction::Finished], "{votes}");
+            assert_eq!(op.first_try(false), Some(FirstTry::NoMajority), "{votes}");
+        }
+    }
+
+    #[test]
+    fn a_stand_in_counts_only_beyond_a_majority() {
+        let (mut op, mut actions) = after("kaa", 3);
+        assert_eq!(
+            actions,
+            [
+                WriteAction::Copy { home: 0 },
+                WriteAction::StandIn { home: 0 }
+            ]
+        );
         let stand_in = StandIn {
-            home: 1,
+            home: 0,
             place: 0,
             counts: true,
         };
-        let number = op.on_stand_in(1, Some(stand_in), &mut actions).unwrap();
+        let number = op.on_stand_in(0, Some(stand_in), &mut actions).unwrap();
         op.on_applied(number, OWN, Prior::default(), &mut actions);
         assert!(op.was_sloppy());
+        let mut op = WriteOp::new(3, WritePlan { need: 2, ..op.plan }, OWN);
+        let number = op.on_stand_in(0, Some(stand_in), &mut actions).unwrap();
+        for replica in [number, 1] {
+            op.on_applied(replica, OWN, Prior::default(), &mut actions);
+        }
+        assert_eq!(op.outcome(), None);
     }
 
     #[test]

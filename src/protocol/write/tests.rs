@@ -193,6 +193,7 @@ fn a_write_that_meets_one_promise_after_the_other_fails_in_the_end() {
             op.on_restamped(version(hlc + 2));
         }
     }
+    op.on_stand_in(0, None, &mut actions);
     assert!(op.is_contended() && matches!(op.outcome(), Some(Err(_))));
 }
 
@@ -280,7 +281,7 @@ fn a_successful_write_still_leaves_hints_and_a_failed_one_does_not() {
 #[test]
 fn a_final_refusal_needs_no_stand_in() {
     for (plan, refusal) in [
-        (plan(2), None),
+        (plan(2), Some(Refusal::TooBig)),
         (sloppy(2), Some(Refusal::TooBig)),
         (sloppy(2), Some(Refusal::ClockDrift)),
     ] {
@@ -299,6 +300,7 @@ fn out_of_memory_is_reported_only_if_no_replica_can_have_the_write() {
         let mut actions = Vec::new();
         for (replica, refusal) in [full, full, third].into_iter().enumerate() {
             op.on_failed(replica, version(5), refusal, &mut actions);
+            op.on_stand_in(replica, None, &mut actions);
         }
         let error = op.outcome().unwrap().unwrap_err();
         assert_eq!((error.got, error.refusal), (0, expected));

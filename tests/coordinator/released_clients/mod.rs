@@ -133,7 +133,11 @@ fn compare(recorded: &[u8], present: &[u8], place: &str) {
         Answer::Described(..) | Answer::Changes(..)
     ) {
         // Today's decoder would also take a new field that the client cannot read.
-        assert_eq!(answers(recorded), answers(present), "{place}");
+        assert_eq!(
+            without_origins(answers(recorded)),
+            answers(present),
+            "{place}"
+        );
     }
 }
 
@@ -144,6 +148,20 @@ fn marks(header: &ResponseHeader<'_>) -> Option<LeaseMarks> {
         own.reports.holders.iter_mut().for_each(|of| of.1 = 0);
     }
     Some(marks)
+}
+
+/// A record with an origin was a map that began with its version. Now it is the array that the client reads too.
+fn without_origins(answers: &[u8]) -> Vec<u8> {
+    let is_map = |bytes: &[u8]| bytes[0] >> 4 == 8 && bytes[1..] == [0, 0x92, 0xcf];
+    if !answers.windows(4).any(is_map) {
+        return answers.to_vec();
+    }
+    let mut reader = FrameReader::new(answers);
+    let mut encoded = Vec::new();
+    while let Ok(answer) = reader.read::<Answer<'_>>() {
+        quorate::wire::encode(&answer, &mut encoded);
+    }
+    encoded
 }
 
 fn first_answer(response: &[u8]) -> Answer<'_> {
@@ -158,13 +176,13 @@ fn answers(response: &[u8]) -> &[u8] {
     &response[encoded.len()..]
 }
 
-/// A description may gain fields, and the versions in it may rise.
+/// A description may gain fields, and the versions in it may rise. `is_sloppy` has another default, and `sloppy` is optional.
 fn assert_has_fields(recorded: &Value, present: &Value, place: &str) {
     match recorded {
         Value::Object(fields) => {
             for (name, value) in fields
                 .iter()
-                .filter(|(name, _)| !name.starts_with("oldest_"))
+                .filter(|(name, _)| !name.starts_with("oldest_") && !name.ends_with("sloppy"))
             {
                 let found = present.get(name);
                 let found = found.unwrap_or_else(|| panic!("{place}: {name} is missing"));

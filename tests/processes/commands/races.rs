@@ -60,7 +60,7 @@ fn check_control(server: &Redis, table: Table) {
         .exec(&mut connect(&server.address))
         .unwrap();
     let races = Races::new(table, vec![server.address.clone()]);
-    check(&races.run_while(|| races.go_on(4)), Sets::Once);
+    check(&races.run_while(|| races.go_on(4)), Sets::Succeed);
 }
 
 #[test]
@@ -70,15 +70,7 @@ fn races_on_a_healthy_cluster_have_a_serial_order() {
     let races = Races::through(&cluster);
     let histories = races.run_while(|| races.go_on(4));
     // Beside other tests, a node may get no processor for so long that it counts as paused.
-    let has_split = |node| cluster.metric(node, "quorate_split_writes_total") > Some(0);
-    check(
-        &histories,
-        if (0..cluster.nodes.len()).any(has_split) {
-            Sets::MayRepeat
-        } else {
-            Sets::Once
-        },
-    );
+    check(&histories, Sets::MayRace);
 }
 
 #[test]
@@ -86,7 +78,7 @@ fn races_on_a_healthy_cluster_have_a_serial_order() {
 fn races_on_a_single_node_have_a_serial_order() {
     let cluster = Cluster::start(1, &["threads=4", "request_timeout=6s"]);
     let races = Races::through(&cluster);
-    check(&races.run_while(|| races.go_on(4)), Sets::Once);
+    check(&races.run_while(|| races.go_on(4)), Sets::Succeed);
 }
 
 #[test]
@@ -100,7 +92,7 @@ fn races_have_a_serial_order_when_a_node_is_killed() {
         cluster.kill(2);
         races.go_on(2);
     });
-    check(&histories, Sets::MayRepeat);
+    check(&histories, Sets::MayRace);
 }
 
 #[test]
@@ -116,7 +108,7 @@ fn races_have_a_serial_order_when_a_node_is_paused() {
         signal(cluster.nodes[2].pid, "-CONT");
         races.go_on(1);
     });
-    check(&histories, Sets::MayRepeat);
+    check(&histories, Sets::MayRace);
 }
 
 #[test]
@@ -137,7 +129,7 @@ fn races_on_full_members_with_small_values_have_a_serial_order() {
         fill(client, full_at);
         races.go_on(1);
     });
-    assert!(check(&histories, Sets::MayRepeat) > 0);
+    assert!(check(&histories, Sets::MayRace) > 0);
 }
 
 /// Checks the rounds of each mix. Returns how many requests have met a limit.

@@ -49,7 +49,7 @@ fn a_failed_export_keeps_the_previous_file() {
     fails(&cluster, &format!("export {file}"), "NOQUORUM");
     cluster.restart(1);
     eventually("two nodes reply", PATIENCE, || {
-        cluster.connect(0).get::<_, ()>("long").is_ok()
+        cluster.reachable(0).iter().filter(|is_up| **is_up).count() == 2
     });
     fails(
         &cluster,

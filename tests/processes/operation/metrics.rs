@@ -93,7 +93,7 @@ const TOPICS: [(&str, &str); 10] = [
     ("Computed values", "fill"),
     (
         "Reads and writes",
-        "reads read_repairs hedged final cross_zone local lease superseded split sloppy incomplete staleness fresh clock siblings",
+        "reads read_repairs hedged final cross_zone local lease superseded sloppy incomplete staleness fresh clock siblings",
     ),
     ("Atomic updates", "update transaction"),
     ("Hints", "hint"),

@@ -38,8 +38,15 @@ fn the_hints_of_each_release_reach_their_homes() {
         let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(4));
         let (clock, hinted) = unpack(release, dir.path());
         let runtime = Runtime::new().unwrap();
-        let start =
-            |node| runtime.block_on(Box::pin(start(settings(dir.path(), ports, node), clock)));
+        // Otherwise the hints would be void, because all homes come back empty.
+        let set = |node| {
+            [
+                settings(dir.path(), ports, node),
+                vec!["sloppy=true".to_owned()],
+            ]
+            .concat()
+        };
+        let start = |node| runtime.block_on(Box::pin(start(set(node), clock)));
         let mut nodes = Vec::from_iter((0..3).map(start));
         eventually("they see each other", PATIENCE, || {
             nodes

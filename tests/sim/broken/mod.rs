@@ -77,11 +77,7 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
     match breakage {
         Breakage::FlushesUnread => header.flushes = None,
         Breakage::RingOlderServed => header.ring = header.ring.map(|theirs| theirs.max(ring)),
-        Breakage::HintUnmarked
-        | Breakage::HintsKeptByVersion
-        | Breakage::ExpiredHintDropped
-        | Breakage::OpenUnsaid
-        | Breakage::OfferAfterRingChange => {}
+        Breakage::ExpiredHintDropped | Breakage::OpenUnsaid | Breakage::OfferAfterRingChange => {}
         Breakage::RecallIgnored | Breakage::SessionEndIgnored => {
             return leases::without_recall(breakage, request);
         }
@@ -220,7 +216,7 @@ pub(crate) fn broken_serve(
             leases::serve(breakage, sent.from, service, &header, request)
         } else {
             order::serve(breakage, network, sent, &header, operation, service)
-                .or_else(|| stand_ins::serve(breakage, network, sent, &header, operation, service))
+                .or_else(|| stand_ins::serve(breakage, &header, operation, service))
                 .or_else(|| offers::serve(breakage, network, sent, &header, operation, service))
                 .or_else(|| finals::serve(breakage, network, sent, &header, operation, service))
                 .or_else(|| fills::serve(breakage, &header, operation, service))

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::repeated;
 use crate::bystanders::with_ring;
+use crate::cluster::now;
 use crate::deployed::{Deployed, SECOND};
 
 /// The command that makes a value, one that increments a number in it, and one that reads the number.
@@ -86,6 +87,43 @@ fn a_home_that_lags_gets_the_differences_or_one_copy() {
                 assert_eq!(held(homes[0]), held(homes[2]));
                 assert_eq!(cost.sent / VALUE_BYTES, copies, "{make}: {cost:?}");
             }
+        });
+    }
+}
+
+/// Regression test: the whole value moved before the next update, because only the lost proposer had kept the difference.
+#[test]
+fn homes_that_differ_when_their_proposer_fails_exchange_only_the_difference() {
+    for (lagging, [make, increment, _]) in [1, 2]
+        .into_iter()
+        .flat_map(|home| COUNTERS.map(|of| (home, of)))
+    {
+        with_ring(0, 4, &["max_value_bytes=16MiB"], async move |ring| {
+            // A proposer fetches a shorter value rather than give way.
+            let longer = make
+                .replace("900000", "1200000")
+                .replace("$fields", &format!("$fields long {}", "x".repeat(300_000)));
+            ring.make(&longer).await;
+            let homes = ring.places("k");
+            let proxy = ring.proxies[0];
+            ring.must(proxy, increment).await;
+            ring.cluster().cut(homes[0], homes[lagging], true);
+            ring.must(homes[0], increment).await;
+            ring.cluster()
+                .network
+                .set_paused(ring.cluster().tag(homes[0]), true);
+            let begun = now();
+            let (cost, reply) = ring
+                .cost(async { (ring.must(proxy, increment).await, begun.elapsed()) })
+                .await;
+            assert!(
+                reply.0 == "3" && reply.1 <= SECOND * 3 / 10,
+                "{make}: {reply:?}"
+            );
+            assert!(
+                cost.sent < VALUE_BYTES / 20,
+                "{make}, home {lagging}: {cost:?}"
+            );
         });
     }
 }

@@ -194,7 +194,7 @@ fn commands_with_long_replies_run_singly_and_once() {
 #[test]
 fn without_a_majority_each_command_has_its_own_result() {
     for wait in [Duration::ZERO, 5 * SECOND] {
-        with_ring(3, 5, &[], async move |ring| {
+        with_ring(3, 5, &["sloppy=true"], async move |ring| {
             let homes = ring.places("k");
             homes[..2]
                 .iter()

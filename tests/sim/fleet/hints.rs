@@ -53,7 +53,7 @@ fn a_listing_leaves_out_a_key_whose_delete_is_still_a_hint() {
         with_ring(
             0,
             6,
-            &["hint_replay_bytes_per_s=64KiB"],
+            &["hint_replay_bytes_per_s=64KiB", "sloppy=true"],
             async move |ring| {
                 let proxy = ring.proxies[0];
                 ring.must(proxy, "SET k v").await;

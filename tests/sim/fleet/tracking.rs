@@ -116,29 +116,34 @@ fn a_field_that_expires_invalidates_a_hash_with_a_followed_prefix() {
 /// The homes accept the watch, but too late for the read.
 #[test]
 fn a_value_from_stand_ins_does_not_stay_cached() {
-    with_ring(0, 7, &["keyspace_local=k=off"], async |ring| {
-        let (reader, writer) = (ring.proxies[0], ring.proxies[1]);
-        let places = ring.places("k");
-        let (homes, others) = places.split_at(3);
-        let cut_homes = |from: &[usize], is_cut| {
-            for home in homes {
-                for node in from {
-                    ring.cluster_mut().cut(*node, *home, is_cut);
+    with_ring(
+        0,
+        7,
+        &["keyspace_local=k=off", "sloppy=true"],
+        async |ring| {
+            let (reader, writer) = (ring.proxies[0], ring.proxies[1]);
+            let places = ring.places("k");
+            let (homes, others) = places.split_at(3);
+            let cut_homes = |from: &[usize], is_cut| {
+                for home in homes {
+                    for node in from {
+                        ring.cluster_mut().cut(*node, *home, is_cut);
+                    }
                 }
+            };
+            cut_homes(others, true);
+            cut_homes(&[writer], true);
+            while ring.send(writer, "SET k old").await != "OK" {
+                sleep(SECOND).await;
             }
-        };
-        cut_homes(others, true);
-        cut_homes(&[writer], true);
-        while ring.send(writer, "SET k old").await != "OK" {
-            sleep(SECOND).await;
-        }
-        ring.must(homes[0], "SET k new").await;
-        for home in homes {
-            let cluster = ring.cluster();
-            cluster.network.set_slow(cluster.tag(*home), SECOND / 8);
-        }
-        let mut client = ring.listen(reader, "HELLO 3;CLIENT TRACKING ON").await;
-        assert_eq!(client.pipeline("GET k").await, ["old"]);
-        assert_eq!(client.received().await, ["k"]);
-    });
+            ring.must(homes[0], "SET k new").await;
+            for home in homes {
+                let cluster = ring.cluster();
+                cluster.network.set_slow(cluster.tag(*home), SECOND / 8);
+            }
+            let mut client = ring.listen(reader, "HELLO 3;CLIENT TRACKING ON").await;
+            assert_eq!(client.pipeline("GET k").await, ["old"]);
+            assert_eq!(client.received().await, ["k"]);
+        },
+    );
 }

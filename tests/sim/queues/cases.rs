@@ -241,7 +241,7 @@ fn a_lost_runner_or_sender_stalls_the_others_only_briefly() {
             };
             tokio::join!(biased; Box::pin(fault), join_all([first, first, second, second].map(work)));
             println!("turn {turn}: {:?}", longest.get());
-            assert!(longest.get() <= STALL_MAX, "turn {turn}");
+            assert!(longest.get() <= 300 * MILLI, "turn {turn}");
         });
     }
 }

@@ -1,13 +1,11 @@
 //! One short history for each rule. The seed chooses it, and its timing.
 
-use quorate::model::{HlcTime, Millis, Record, RecordRef, Version};
-use quorate::net::{CallError, Lane, Operations, Response, Transport};
-use quorate::wire::call;
+use quorate::model::Millis;
 use tokio::time::sleep;
 
 use super::evict;
 use crate::breakage::Breakage;
-use crate::cluster::{Memory, now};
+use crate::cluster::Memory;
 use crate::decisions::split;
 use crate::deployed::{Deployed, SECOND};
 use crate::run::run_seed_with;
@@ -15,63 +13,60 @@ use crate::seeds::{Family, series};
 
 /// Steps on the key `k`, whose homes are 0 to 2 and whose stand-ins are 3 and 4. The key `j` has the same ones.
 ///
-/// - `A command = reply`, `B command = reply`: through one of the proxies.
+/// - `sloppy`, as the first step: the ring has that setting.
+/// - `A command = reply`, `B command = reply`: through one of the proxies. Of an error, only the beginning is given.
 /// - `split 034`: these nodes and A are on one side, the rest on the other.
 /// - `hold`, `release`: stand-ins cannot call homes meanwhile, as behind a long backlog.
+/// - `hints 2`: so many are stored.
 /// - `end`: everything heals, hints are delivered, and the homes agree.
-const CASES: [&str; 32] = [
-    // An update on the other side is discarded with the content that it has changed.
-    "A SET k old, split 034, A DEL k = 1, B EXPIRE k 3600 = 1, end, A GET k = nil",
-    "A SET k old, split 034, A SET k new, B EXPIRE k 3600 = 1, end, B GET k = new, B PERSIST k = 0",
-    "A HSET k user ann = 1, split 034, A DEL k = 1, B HSET k seen 1 = 1, end, A HKEYS k = nil",
-    "A SET k 100, split 034, A SET k 0, B INCR k = 101, end, A GET k = 0",
-    "A SET k old, split 034, A DEL k = 1, B SETRANGE k 0 b;APPEND k y;GETEX k EX 3600 = bldy, end, A GET k = nil",
-    "A SET k 1, split 034, A DEL k = 1, B MULTI;INCR k;INCR j;EXEC = 2 1, end, A MGET k j = nil 1",
-    "A HSET k user LARGE = 1, split 034, A DEL k = 1, B HSET k seen 1 = 1, end, A HKEYS k = nil",
-    "split 034, A SET k new, B MULTI;EXPIRE k 9;INCR j;EXEC = 0 1, end, A GET k = new",
-    // An update after the split builds on the write.
-    "A HSET k user ann = 1, hold, split 34, A DEL k, heal, B HSET k seen 1 = 1, end, A HKEYS k = seen",
-    "A SET k 100, hold, split 03, A SET k 0, split 0, B INCR k = 1, end, A GET k = 1",
-    "A SET k 100, hold, split 34, A SET k 0, heal, B MULTI;INCR k;INCR j;EXEC = 1 1, end, A GET k = 1",
-    "A SET k old, hold, split 34, A SET k LARGE, heal, B APPEND k x = 300001, end, A STRLEN k = 300001",
-    // A later write wins.
-    "A SET k ann EX 20, split 034, A DEL k = 1, wait 20, B SET k bob NX = OK, end, A GET k = bob",
-    "A SET k old, split 034, A DEL k = 1, B MULTI;SET k new;INCR j;EXEC = OK 1, end, A GET k = new",
-    "split 034, A SET k new, B DEL k = 0, end, A GET k = nil",
-    "hold, split 03, A SET k a, split 04, A SET k b, release, wait 5, end, A GET k = b",
+const CASES: [&str; 27] = [
+    // The side without a majority of the homes gives no answer.
+    "A SET k ann, split 01, B DEL k = -NOQUORUM, A GET k = ann, end, B GET k = ann",
+    "A SET k old, split 01, A SET k new, B GET k = -NOQUORUM, B EXISTS k = -NOQUORUM, end, B GET k = new",
+    "A SET k a NX EX 20, split 01, B EXPIRE k 60 = -NOQUORUM, wait 10, A SET k b NX = OK, end, B GET k = b",
+    "A SET k 10, split 01, A INCR k = 11, B SET k 0 = -NOQUORUM, A INCR k = 12, end, B GET k = 12",
+    "split 01, A SET k new, B KEYS * = -NOQUORUM, end, B KEYS k* = k",
+    // A home that is away gets a hint, which counts beyond the majority.
+    "split 0, B SET k v, wait 1, hints 1, end, A QUORATE LEVEL READ one;GET k = v",
+    "A SET k v, split 0, B DEL k = 1, wait 1, hints 1, end, A GET k = nil",
+    "A SET k v, split 0, B EXPIRE k 3600 = 1, wait 1, hints 1, end, A PERSIST k = 1",
+    "split 0, B QUORATE LEVEL READ all WRITE all;SET k v;GET k = v, hints 1",
+    "split 034, A QUORATE LEVEL READ all WRITE all;SET k v = -NOQUORUM, hints 0",
+    // Homes that are owed hints still count.
+    "hold, split 0, B SET k v, split 1, B GET k = v, B SET j w, end, A MGET k j = v w",
+    // Level `one` needs no home.
+    "split 34, A QUORATE LEVEL WRITE one;SET k v, end, B GET k = v",
+    // Sloppy writes need none either, and the newest version wins.
+    "sloppy, A SET k old, split 034, A DEL k = 1, end, A GET k = nil",
+    "sloppy, A SET k old, split 34, A SET k LARGE, A STRLEN k = 300000, end, B STRLEN k = 300000",
+    "sloppy, A SET k 100, split 034, A SET k 0, B INCR k = 101, end, A GET k = 101",
+    "sloppy, hold, split 03, A SET k a, split 04, A SET k b, release, wait 5, end, A GET k = b",
     // Even if it is evicted, could be purged, or has expired.
-    "split 34, A SET k a, B SET k b, evict, end, A GET k = nil",
-    "hold, split 34, A SET k a, B DEL k = 0, heal, wait 110, end, A GET k = nil",
-    "split 034, A SET k a, B SET k b EX 2, wait 40, end, A GET k = nil",
-    "A SET k old, split 34, A SET k new EX 2, wait 25, end, A GET k = nil",
-    // One home has accepted an update of the old value.
-    "A SET k old, hold, split 034, A DEL k = 1, heal, stray, end, A GET k = nil",
-    "A SET k old, split 34, A DEL k, stray, split 2, end, A GET k = nil",
-    "A SET k old, split 034, A DEL k = 1, stray, split 2, wait 5, end, A GET k = nil",
-    "A SET k old, hold, split 034, A DEL k = 1, B EXPIRE k 3600 = 1, hint, end, A GET k = nil",
-    // A change of expiry without a majority belongs to its value.
-    "A SET k old, split 034, B DEL k = 1, A EXPIRE k 3600 = 1, end, A GET k = nil",
-    "A SET k 1, split 034, A SET k 5, A EXPIRE k 3600 = 1, B INCR k = 2, end, A GET k = 5, A PERSIST k = 1",
-    // Marks and origins outlast restarts.
-    "A SET k 1, hold, split 34, A DEL k, B INCR k = 2, heal, restart, end, A GET k = nil",
+    "sloppy, split 34, A SET k a, B SET k b, evict, end, A GET k = nil",
+    "sloppy, hold, split 34, A SET k a, B DEL k = 0, heal, wait 110, end, A GET k = nil",
+    "sloppy, split 034, A SET k a, B SET k b EX 2, wait 40, end, A GET k = nil",
+    "sloppy, A SET k old, split 34, A SET k new EX 2, wait 25, end, A GET k = nil",
+    // Hints outlast restarts, and a stand-in that is more than half full keeps deletes.
+    "sloppy, A SET k 1, hold, split 34, A DEL k, heal, restart, end, A GET k = nil",
+    "sloppy, A SET k old, split 34, A DEL k, A SET j LARGELARGE, wait 25, end, A GET k = nil",
     // A delete that finds nothing counts wherever it stands, but not for `WATCH`.
-    "split 034, A SET k new, B MULTI;DEL k;DEL j;EXEC = 0 0, end, A GET k = nil",
-    "split 034, A SET k new, B EVAL return~redis.call('DEL',KEYS[1]) 1 k = 0, end, A GET k = nil",
+    "sloppy, split 034, A SET k new, B MULTI;DEL k;DEL j;EXEC = 0 0, end, A GET k = nil",
     "A WATCH k;EVAL redis.call('DEL',KEYS[1],KEYS[2]) 2 k j;MULTI;INCR k;EXEC = 1",
-    // A stand-in that is more than half full keeps deletes.
-    "A SET k old, split 34, A DEL k, A SET j LARGELARGE, wait 25, end, A GET k = nil",
-    // An overwrite that travels as a difference is still an overwrite.
-    "A SET k LARGE, split 034, A DEL k = 1, B MULTI;APPEND k x;SET k LARGEy;INCR j;EXEC, end, A STRLEN k = 300001",
+    // A change of expiry without a majority belongs to its value.
+    "sloppy, A SET k old, split 034, B DEL k = 1, A EXPIRE k 3600 = 1, end, A GET k = nil",
+    "sloppy, split 034, A SET k 5, A EXPIRE k 3600 = 1, end, B GET k = 5, B PERSIST k = 1",
+    // Homes that have restarted have no purge floor, so the tombstone must outlast the hint.
+    "sloppy, hold, split 34, A SET k a, B DEL k = 0, heal, wait 110, restart, end, A GET k = nil",
 ];
 
 #[test]
-fn a_deleted_session_stays_deleted() {
-    Family::StandIns.check(0);
+fn the_side_without_a_majority_gives_no_answer() {
+    (0..4).for_each(|seed| Family::StandIns.check(seed));
 }
 
 #[test]
 fn del_counts_a_key_whose_home_replies_after_the_stand_ins() {
-    Family::StandIns.check(670_244);
+    Family::StandIns.check(12);
 }
 
 #[test]
@@ -91,7 +86,9 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<(), String> {
     run_seed_with(seed, async move || {
         let number = usize::try_from(seed).unwrap();
         let steps = CASES[number % CASES.len()];
-        let ring = Box::pin(Deployed::start(seed, 5, breakage, &[]))
+
+        let settings = Vec::from_iter(steps.starts_with("sloppy").then_some("sloppy=true"));
+        let ring = Box::pin(Deployed::start(seed, 5, breakage, &settings))
             .await
             .with_sidecars(seed, breakage.is_none());
         let case = Case {
@@ -133,8 +130,11 @@ impl Case {
                 .members
                 .clone()
                 .for_each(|node| evict(&ring.cluster(), node, "k")),
-            ("stray", _) => self.accept_alone(),
-            ("hint", _) => self.hint_result(),
+            ("sloppy", _) => {}
+            ("hints", count) => {
+                let stored = ring.cluster().hints().to_string();
+                (stored == count).ok_or_else(|| format!("there are {stored}"))?;
+            }
             ("restart", _) => self.restart_each().await,
             ("end", _) => {
                 self.heal();
@@ -157,7 +157,12 @@ impl Case {
             .replace('j', &twin)
             .replace("LARGE", &"v".repeat(300_000));
         let reply = self.ring.send(node, &command).await;
-        if reply == expected || (expected.is_empty() && !reply.starts_with('-')) {
+        let fits = match expected.as_bytes() {
+            [] => !reply.starts_with('-'),
+            [b'-', ..] => reply.starts_with(expected),
+            _ => reply == expected,
+        };
+        if fits {
             Ok(())
         } else {
             Err(format!("the reply is {reply}"))
@@ -216,54 +221,6 @@ impl Case {
             self.ring.cluster_mut().crash(node);
             self.ring.cluster_mut().start_node(node, &Memory::Kept);
             self.wait(10).await;
-        }
-    }
-
-    /// The last home accepts an update of the first value of the case, whose proposer gets no further.
-    fn accept_alone(&self) {
-        let cluster = self.ring.cluster();
-        let status = cluster.status(self.places[2]).unwrap();
-        let wall = status.env.clock.wall();
-        let version = Version {
-            hlc: status.replica.clock.tick(wall),
-            node: cluster.tag(0).of_updates(),
-        };
-        let result = Record {
-            origin_age: HlcTime::from_millis(Millis(60_000)).0,
-            ..Record::value(version, None, "old".into())
-        };
-        status
-            .store
-            .apply(cluster.hashed(b"k"), (&result).into(), wall);
-    }
-
-    /// The stand-ins get the record of the last home as hints, as from a coordinator that does not know of theirs.
-    fn hint_result(&self) {
-        let cluster = self.ring.cluster();
-        let store = &cluster.status(self.places[2]).unwrap().store;
-        let result = store.read(cluster.hashed(b"k"), Millis(0), |held| {
-            held.unwrap().to_record()
-        });
-        let mut hints = Operations::default();
-        for &home in &self.places[..3] {
-            hints.push(call::Hint {
-                home: cluster.tag(home),
-                key: serde_bytes::Bytes::new(b"k"),
-                record: RecordRef::from(&result).into(),
-            });
-        }
-        let transport = cluster.network.transport(cluster.tag(self.places[0]), 1);
-        for &stand_in in &self.places[3..] {
-            let sink = Box::new(|_: Result<Response<'_>, CallError>| Ok(()));
-            transport
-                .call(
-                    cluster.tag(stand_in),
-                    Lane::Foreground,
-                    &hints,
-                    now() + SECOND,
-                    sink,
-                )
-                .unwrap();
         }
     }
 }

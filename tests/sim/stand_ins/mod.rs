@@ -1,7 +1,7 @@
-//! Writes through stand-ins, and updates that miss them. Once hints are delivered, nothing that an acknowledged `SET` or `DEL`
-//! has replaced may be back.
+//! Splits, and what stand-ins do in them.
 
 pub(crate) mod cases;
+mod forgotten;
 pub(crate) mod splits;
 
 use quorate::model::Millis;

@@ -24,7 +24,7 @@ use crate::seeds::{Family, series};
 fn nothing_that_was_replaced_is_back_after_splits() {
     let tallies = Family::Splits.run_all(series(12), |seed| run(seed, None));
     let sums = [0, 1].map(|place| tallies.iter().map(|tally| tally[place]).sum::<u64>());
-    println!("sloppy writes and local reads: {sums:?}");
+    println!("hints and local reads: {sums:?}");
     assert!(sums.iter().all(|sum| *sum > 0));
 }
 
@@ -44,17 +44,12 @@ struct History {
     must_exist: bool,
 }
 
-/// Returns the number of sloppy writes and of local reads.
+/// Returns the number of hints and of local reads.
 pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<[u64; 2], String> {
     run_seed_with(seed, async move || {
-        let ring = Box::pin(Deployed::start(
-            seed,
-            5,
-            breakage,
-            &["keyspace_sloppy=strict=false"],
-        ))
-        .await
-        .with_sidecars(seed, breakage.is_none());
+        let ring = Box::pin(Deployed::start(seed, 5, breakage, &[]))
+            .await
+            .with_sidecars(seed, breakage.is_none());
         ring.cluster().network.lock().weather.loss =
             [0.0, 0.005][usize::from(seed.is_multiple_of(5))];
         let run = Run {
@@ -74,8 +69,8 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<[u64; 2], Str
         }
         let cluster = run.ring.cluster();
         let nodes = (0..=run.ring.spare).filter_map(|node| cluster.status(node));
-        let metrics = Vec::from_iter(nodes.flat_map(|node| node.gateway.metrics()));
-        Ok(["sloppy_writes", "local_reads"]
+        let metrics = Vec::from_iter(nodes.flat_map(|node| node.metrics()));
+        Ok(["hints_stored", "local_reads"]
             .map(|name| metrics.iter().map(|row| count(row, name)).sum()))
     })
 }
@@ -171,8 +166,7 @@ impl Run {
     }
 
     async fn use_key(&self, number: usize, evicts: bool) -> Result<History, String> {
-        let is_strict = number.is_multiple_of(4);
-        let key = format!("{}{number}", if is_strict { "strict" } else { "key" });
+        let key = format!("key{number}");
         let mut history = History {
             key: key.clone(),
             ..History::default()
@@ -211,7 +205,7 @@ impl Run {
             } else if kind < 6 {
                 history.replaced_by = id;
                 history.must_exist = kind < 3 && !evicts;
-            } else if kind == 11 && is_strict {
+            } else if kind == 11 {
                 history.check(&reply)?;
                 self.read_often(node, &history).await?;
             }

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::disk::SimDisk;
 use super::gossip::Contacts;
 use super::network::{Network, spawn};
-use crate::cluster::{Cluster, Door, Plan, SimClock};
+use crate::cluster::{Cluster, Door, Memory, Plan, SimClock};
 
 /// Whether the usual run of a seed has sidecars. Those with nodes of the previous release have none.
 pub(crate) fn are_in(seed: u64) -> bool {
@@ -43,7 +43,17 @@ pub(crate) struct Sidecars {
 impl Cluster {
     /// Starts the cluster of a run. The scenarios of breakages have no sidecars.
     pub(crate) fn of_run(seed: u64, nodes: u8, plan: Plan, variant: Variant) -> Self {
-        Self::start(seed, nodes, plan).with_sidecars(seed, variant == Variant::Usual)
+        let mut cluster = Self::new(seed, nodes, plan);
+        // Hints would make up for the missed writes that most scenarios are about.
+        if variant.scenario().is_some()
+            && variant
+                .target()
+                .is_some_and(|breakage| !breakage.is_of_hints())
+        {
+            cluster.more_settings.push("hint_max_bytes=0".to_owned());
+        }
+        (0..cluster.nodes.len()).for_each(|node| cluster.start_node(node, &Memory::Nothing));
+        cluster.with_sidecars(seed, variant == Variant::Usual)
     }
 
     /// The same cluster, with sidecars if its seed has them.

@@ -77,6 +77,11 @@ impl Entry {
         matches!(&self.reply, Some(Reply::Error(text)) if text.contains("nothing was changed"))
     }
 
+    /// Whether it is a `SET` that has met another write while a home was silent.
+    pub fn has_raced(&self) -> bool {
+        matches!(&self.reply, Some(Reply::Error(text)) if text.starts_with("UNCERTAIN the write has met another one"))
+    }
+
     /// Whether a full node or a small limit has refused it as a whole.
     pub fn has_met_limit(&self) -> bool {
         let error = match (&self.request, &self.reply) {

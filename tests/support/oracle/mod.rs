@@ -19,8 +19,16 @@ use serde::{Deserialize, Serialize};
 pub use self::commands::Table;
 pub use self::history::History;
 pub use self::round::{Client, race};
-pub use self::search::Sets;
+
 pub use self::workload::{Mix, Round};
+
+/// Whether a plain `SET` may fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sets {
+    Succeed,
+    /// It may get `UNCERTAIN` if it has met another write, because a home may be silent.
+    MayRace,
+}
 
 /// What was found in some rounds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -31,8 +39,8 @@ pub struct Tally {
     wrong: u64,
     /// Rounds in which a request failed that must not fail.
     failed: u64,
-    /// Rounds that only a repeated `SET` explains, where that is allowed.
-    repeated: u64,
+    /// Requests that got the error of [`Sets::MayRace`].
+    raced: u64,
     /// Requests that failed and were allowed to.
     excused: u64,
     /// Requests that a full node or a small limit has refused.
@@ -51,8 +59,10 @@ impl Tally {
         let calls = history.entries.iter().flat_map(|of| of.request.calls());
         self.names.extend(calls.map(|call| call.sent[0].clone()));
         let failures = history.entries.iter().filter(|of| of.result().is_none());
-        let (excused, failed): (Vec<_>, Vec<_>) =
-            failures.partition(|of| of.may_fail || of.has_met_limit());
+        let (excused, failed): (Vec<_>, Vec<_>) = failures.partition(|of| {
+            of.may_fail || of.has_met_limit() || (sets == Sets::MayRace && of.has_raced())
+        });
+        self.raced += excused.iter().filter(|of| of.has_raced()).count() as u64;
         self.limited += excused.iter().filter(|of| of.has_met_limit()).count() as u64;
         self.excused += excused.len() as u64;
         if let Some(first) = failed.first() {
@@ -60,13 +70,10 @@ impl Tally {
             let example = format!("a request failed: {first}\n{}", history.show(&[]));
             keep_shorter(&mut self.examples[1], example);
         }
-        let Err(longest) = search::explain(history, Sets::Once) else {
+        let Err(longest) = search::explain(history) else {
             return;
         };
-        if sets == Sets::MayRepeat && search::explain(history, sets).is_ok() {
-            self.repeated += 1;
-            return;
-        }
+
         self.wrong += 1;
         let example = format!(
             "no serial order gives these replies; # marks the longest order that fits\n{}",
@@ -94,7 +101,7 @@ impl std::iter::Sum for Tally {
             total.requests += tally.requests;
             total.wrong += tally.wrong;
             total.failed += tally.failed;
-            total.repeated += tally.repeated;
+            total.raced += tally.raced;
             total.excused += tally.excused;
             total.limited += tally.limited;
             total.names.extend(tally.names);
@@ -112,11 +119,11 @@ impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} rounds: {} wrong, {} with errors, {} with a repeated SET ({} requests, {} excused, {} at a limit, {} commands)",
+            "{} rounds: {} wrong, {} with errors, {} uncertain SETs ({} requests, {} excused, {} at a limit, {} commands)",
             self.rounds,
             self.wrong,
             self.failed,
-            self.repeated,
+            self.raced,
             self.requests,
             self.excused,
             self.limited,

@@ -9,27 +9,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::command::{Command, DataCommand};
-use quorate::resp::{KeptRequest, Reply};
+use quorate::resp::Reply;
 
 use super::history::{Entry, History, Request};
 use super::model::{Model, Words, is_alike, is_random, parse};
 
-/// How often a plain `SET` may take effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sets {
-    Once,
-    /// Also twice before it replies, as it can if the acknowledgement of a home is lost or late.
-    MayRepeat,
-}
-
 /// The error is the longest order that fits, as positions in the history.
-pub fn explain(history: &History, sets: Sets) -> Result<(), Vec<usize>> {
-    let steps = steps(history, sets);
+pub fn explain(history: &History) -> Result<(), Vec<usize>> {
+    let steps = steps(history);
     let mut search = Search {
         history,
         steps: &steps,
-        taken: vec![0; steps.len()],
+        taken: vec![false; steps.len()],
         order: Vec::new(),
         longest: Vec::new(),
         seen: BTreeSet::new(),
@@ -55,7 +46,6 @@ struct Step {
     keys: Vec<String>,
     /// The steps that must come first.
     after: Vec<usize>,
-    times_max: u8,
 }
 
 enum Action {
@@ -67,7 +57,7 @@ enum Action {
     Exec(Vec<Words>),
 }
 
-fn steps(history: &History, sets: Sets) -> Vec<Step> {
+fn steps(history: &History) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for (number, entry) in history.entries.iter().enumerate() {
         let parts = parts(entry);
@@ -87,7 +77,7 @@ fn steps(history: &History, sets: Sets) -> Vec<Step> {
             steps.push(Step {
                 entry: number,
                 after: after.collect(),
-                times_max: 1 + u8::from(sets == Sets::MayRepeat && is_plain_set(&entry.request)),
+
                 action,
                 reply,
                 keys,
@@ -139,18 +129,17 @@ impl Action {
 struct Search<'a> {
     history: &'a History,
     steps: &'a [Step],
-    /// How often each step was taken. One that will not be taken again counts as taken `times_max` times.
-    taken: Vec<u8>,
+    taken: Vec<bool>,
     order: Vec<usize>,
     longest: Vec<usize>,
-    seen: BTreeSet<(Vec<u8>, Facts)>,
+    seen: BTreeSet<(Vec<bool>, Facts)>,
 }
 
 impl Search<'_> {
     /// Whether the order so far can be completed.
     fn completes(&mut self, world: &World) -> bool {
         let steps = self.steps;
-        let is_done = |step: &usize| self.taken[*step] == steps[*step].times_max;
+        let is_done = |step: &usize| self.taken[*step];
         let mut open: Vec<usize> = (0..steps.len()).filter(|step| !is_done(step)).collect();
         if open.iter().all(|step| steps[*step].reply.is_none()) {
             return true;
@@ -167,16 +156,14 @@ impl Search<'_> {
         // The order of the replies is a good guess.
         open.sort_by_key(|step| (!is_read(*step), entry(*step).ended.number));
         for number in open {
-            let (step, before) = (&steps[number], self.taken[number]);
+            let step = &steps[number];
             for next in world.after(step, self.history.entries[step.entry].client) {
                 self.order.push(step.entry);
-                for times in (before + 1..=step.times_max).rev() {
-                    self.taken[number] = times;
-                    if self.completes(&next) {
-                        return true;
-                    }
+                self.taken[number] = true;
+                if self.completes(&next) {
+                    return true;
                 }
-                self.taken[number] = before;
+                self.taken[number] = false;
                 self.order.pop();
                 // A read that fits now changes nothing, so there is no point in trying it later.
                 if is_read(number) {
@@ -328,19 +315,6 @@ fn may_write(words: &Words, reply: &Reply, key: &str) -> bool {
 
 fn is_read(words: &Words) -> bool {
     parse(words).is_some_and(|command| command.is_read())
-}
-
-fn is_plain_set(request: &Request) -> bool {
-    let Request::One(call) = request else {
-        return false;
-    };
-    matches!(
-        Command::parse(KeptRequest::of_words(&call.sent).args()),
-        Ok(Command::Data(
-            _,
-            DataCommand::Set { .. } | DataCommand::MSet { .. }
-        ))
-    )
 }
 
 /// Enough for a random command to choose each of a dozen entries.

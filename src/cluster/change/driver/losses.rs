@@ -1,7 +1,8 @@
-//! Carries out `on_loss = "continue"`: [`Survey`] decides, and this asks the nodes and proposes the epochs.
+//! Gives up what the ring has lost: [`Survey`] decides, and this asks the nodes and proposes the epochs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use crate::membership::{Candidate, Wanted};
 use quorate_core::model::{NodeId, NodeTag};
 use quorate_core::ring::{LossState, MemberState, RingMember, RingRecord, View};
 use quorate_core::wire::NodeCensus;
-use quorate_protocol::Survey;
+use quorate_protocol::{EMPTYING_SINCE, Survey};
 
 impl RingChanges {
     /// Whether `members` want `on_loss = "continue"`. `None` unless all members with data agree and all nodes could read
@@ -75,7 +76,7 @@ impl RingChanges {
         self.proposing
             .keeper
             .undecided(record.epoch)
-            .filter(|_| self.continues || record.losses.is_some())
+            .filter(|_| self.continues || record.continues())
     }
 
     /// Closes or reopens the ring if that is due. `Some`: ordinary changes must wait, and so long until the next round.
@@ -85,12 +86,23 @@ impl RingChanges {
         nodes: &[Candidate],
         seen: &mut Seen,
     ) -> Option<Duration> {
-        record.losses.as_ref()?;
+        let syncing = seen
+            .progress
+            .values()
+            .filter(|progress| progress.missing > 0);
+        // No partition lacks its copies unless two homes are syncing.
+        if !record.continues() && (syncing.count() < 2 || !self.is_emptying_wanted(record)) {
+            seen.broken_since = None;
+            return None;
+        }
         let view = Arc::clone(&self.view.borrow());
         if view.version() != record.epoch {
             return Some(PAUSE_IN_CHANGE);
         }
         let survey = self.survey(record, &view, nodes, seen).await;
+        if !record.continues() {
+            return self.empty(&survey, seen).await;
+        }
         let is_closed = record.loss_state() == LossState::Closed;
         if !is_closed && !survey.is_broken() {
             seen.broken_since = None;
@@ -122,6 +134,47 @@ impl RingChanges {
         if is_closed {
             self.on_reopened(&survey, nodes);
         }
+        Some(Duration::ZERO)
+    }
+
+    /// Whether some member would wait until a partition is emptied.
+    fn is_emptying_wanted(&self, record: &RingRecord) -> bool {
+        let replica = &self.service.replica;
+        let loads = self.directory.loads();
+        let members = record
+            .members
+            .iter()
+            .filter(|member| member.holds_data() && member.id != self.self_id);
+        let all_take = replica.takes_last_copies.load(Ordering::Relaxed)
+            && members
+                .filter_map(|member| loads.get(&member.id))
+                .all(|load| load.details.takes_last_copies || load.version.is_empty());
+        !all_take && replica.versions.all_know(EMPTYING_SINCE)
+    }
+
+    /// Empties the partitions whose homes have come back with too few copies. Nothing can be decided in them meanwhile, so the
+    /// ring need not be closed.
+    async fn empty(&self, survey: &Survey<'_>, seen: &mut Seen) -> Option<Duration> {
+        let lacking = survey.forgotten();
+        // Replies are of different moments, so one census is no proof.
+        seen.lacking = &seen.lacking & &lacking;
+        if seen.lacking.is_empty() {
+            seen.lacking = lacking;
+            seen.broken_since = None;
+        }
+        let lacking_for = lasted(&mut seen.broken_since, survey.record.epoch, self.now());
+        if lacking_for < PROGRESS_MAX {
+            return (!seen.lacking.is_empty()).then_some(PAUSE);
+        }
+        let node = &self.proposing.node;
+        let partitions = std::mem::take(&mut seen.lacking);
+        let next = survey.emptying(node.clock.tick(node.env.clock.wall()), partitions)?;
+        let electorate = if survey.has_voters() {
+            Electorate::after(survey.record)
+        } else {
+            everyone(survey)
+        };
+        self.propose(next, electorate, seen).await;
         Some(Duration::ZERO)
     }
 
@@ -217,10 +270,15 @@ impl RingChanges {
 }
 
 fn electorate(survey: &Survey<'_>) -> Electorate {
-    let usual = Electorate::after(survey.record);
-    if !survey.is_unanimous() {
-        return usual;
+    if survey.is_unanimous() {
+        everyone(survey)
+    } else {
+        Electorate::after(survey.record)
     }
+}
+
+fn everyone(survey: &Survey<'_>) -> Electorate {
+    let usual = Electorate::after(survey.record);
     // The voters that are left come first: they know what may have been decided.
     let mut voters = Vec::from_iter(survey.present.keys().copied());
     voters.sort_by_key(|node| !usual.voters.contains(node));

@@ -168,7 +168,7 @@ impl RingChanges {
                     }
                 };
                 tokio::select! { biased; _ = record.changed() => {}
-                _ = accepted.changed(), if self.continues || epoch.losses.is_some() => {} () = changed => {} }
+                _ = accepted.changed(), if self.continues || epoch.continues() => {} () = changed => {} }
                 // Nobody lagged during the rest.
                 lagging.clear();
                 continue;
@@ -202,7 +202,7 @@ impl RingChanges {
             .is_some_and(|own| own.epoch == record.epoch)
             && self.directory.candidates() == nodes
             && self.undecided(record).is_none()
-            && self.wanted_policy(&record.members) != Some(record.losses.is_none())
+            && self.wanted_policy(&record.members) != Some(!record.continues())
     }
 
     /// A member keeps the role with which it has joined.
@@ -323,7 +323,7 @@ impl RingChanges {
                 .get(id)
                 .is_some_and(|lag| is_far(lag) || is_long(lag))
         };
-        if let Some(record) = record.filter(|record| record.losses.is_some()) {
+        if let Some(record) = record.filter(|record| record.continues()) {
             // If no member with data is left, a new node must lead.
             let able = nodes.iter().filter(|node| {
                 node.is_reachable && node.entry.role == Role::Member && !lags(&node.entry.id)
@@ -502,9 +502,8 @@ impl RingChanges {
             warn!(node = %member.id, "a node is back with an empty data directory");
             return Some(record.with_disk(&member.id, disk(member)?));
         }
-        if seen.is_synced() && self.wanted_policy(&record.members) == Some(record.losses.is_none())
-        {
-            return Some(record.continuing(record.losses.is_none()));
+        if seen.is_synced() && self.wanted_policy(&record.members) == Some(!record.continues()) {
+            return Some(record.continuing(!record.continues()));
         }
         self.remove_lost(record, &view, nodes, seen);
         seen.next_change(record, &view, nodes, self.quorum, self.now())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::membership::Candidate;
-use quorate_core::model::{NodeId, NodeTag, Quorum};
+use quorate_core::model::{NodeId, NodeTag, PartitionId, Quorum};
 use quorate_core::ring::{
     Difference, LossState, Member, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share,
     View,
@@ -21,6 +21,8 @@ pub(super) struct Seen {
     pub(super) failures: u32,
     /// In which epoch, and since when, the ring has been closed or has needed to be.
     pub(super) broken_since: Option<(u64, Instant)>,
+    /// The partitions that too few homes have had in each census since then, in a ring that waits for lost members.
+    pub(super) lacking: BTreeSet<PartitionId>,
     /// The nodes that could be in the ring, and since when these are the ones.
     nodes: Vec<NodeId>,
     calm_since: Option<Instant>,
@@ -308,7 +310,7 @@ impl Seen {
             };
             is_as_wanted && (has_confirmed || !node.is_reachable)
         };
-        let is_sound = record.losses.is_none() || (self.broken_since.is_none() && self.is_synced());
+        let is_sound = self.broken_since.is_none() && (self.is_synced() || !record.continues());
         is_sound
             && record.phase == Phase::Stable
             && self.joiners.is_empty()

@@ -484,7 +484,7 @@ fn copies(view: &View, quorum: Quorum) -> Finding {
             }
             _ => format!(
                 "start the nodes that are down or, if they are lost for good, run `quorate ring remove --force {}`; \
-                 until then, stand-ins take writes where there are any, and other requests fail with NOQUORUM",
+                 until then, requests for these keys fail with NOQUORUM, unless they are sloppy",
                 lost_members(view)
             ),
         };

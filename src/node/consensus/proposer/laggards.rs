@@ -26,7 +26,7 @@ use quorate_protocol::{DifferenceLog, Proposed};
 /// The laggards of one proposer. Its mutexes are never held across an await.
 #[derive(Debug)]
 pub(crate) struct Laggards {
-    log: Mutex<DifferenceLog>,
+    log: Arc<Mutex<DifferenceLog>>,
     /// The laggards, by the hash of the key and the home.
     homes: Mutex<HashMap<(u64, NodeTag), Laggard>>,
     copies: LargeTurns,
@@ -64,7 +64,9 @@ pub(crate) struct Delivery {
 impl Laggards {
     pub(super) fn new(node: &NodeContext) -> Self {
         Self {
-            log: Mutex::default(),
+            log: node
+                .replica()
+                .map_or_default(|own| Arc::clone(&own.differences)),
             homes: Mutex::default(),
             copies: LargeTurns::new(&node.memory),
         }

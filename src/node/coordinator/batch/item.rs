@@ -20,7 +20,7 @@ use quorate_core::model::{
 use quorate_core::ring::{Member, MemberState, View};
 use quorate_protocol::{
     FirstTry, JointVoters, NearestHomes, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn,
-    StandIns, Voters, Want, WriteOp, WritePlan, needs_synced_homes, replica_count,
+    StandIns, Voters, Want, WriteOp, WritePlan, replica_count,
 };
 
 /// One request in progress.
@@ -115,7 +115,7 @@ pub(super) struct Payload {
     pub(super) ttl: Option<Ttl>,
     /// The version of the expiry, if the write passes on an existing record. `None`: the version of the write.
     pub(super) expiry_version: Option<Version>,
-    pub(super) origin_age: u64,
+
     /// The version of a delta of a mergeable value never changes.
     pub(super) kind: Kind,
 }
@@ -202,11 +202,12 @@ impl Item {
             mut states,
             ..
         } = entry;
+        let is_sloppy = request.counts_stand_ins();
         let Request {
             key,
             mut action,
             level,
-            is_sloppy,
+            ..
         } = request;
         let partial = PartialRead::of(start, &mut action);
         let is_read = action.is_read();
@@ -222,8 +223,8 @@ impl Item {
             hash,
             partition,
         };
-        let homes = Homes {
-            is_sloppy: is_sloppy && level != Level::Linearizable,
+        let mut homes = Homes {
+            is_sloppy,
             is_ordered: start.mode != Mode::Unordered,
             may_settle: is_read
                 && level == Level::Quorum
@@ -237,6 +238,13 @@ impl Item {
         let quorum = shared.node.quorum;
         let reads = view.needed(level.read(quorum, homes.in_zone()).count);
         let writes = view.needed(level.write(quorum, homes.in_zone()).count);
+        // The homes of a zone are no majority either.
+        homes.is_sloppy |=
+            level == Level::LocalQuorum && (1..homes.count()).contains(&homes.in_zone().into());
+        if !homes.is_sloppy && usize::from(reads) == majority(homes.count()) {
+            // Any majority has every write that has succeeded.
+            homes.owed = Voters::NOBODY;
+        }
         let is_ordinary_read = is_read && states.is_none() && start.mode == Mode::Ordered;
         let nearest = (may_be_final && is_ordinary_read && homes.may_give_final())
             .then(|| start.distances.nearest(&key, homes.homes, reads))
@@ -431,7 +439,7 @@ impl Item {
             Op::Expire(_) => is_prevented.then_some(FirstTry::Skipped),
             Op::Write { op, .. } => Some(match op.first_try(self.is_to_retry)? {
                 // The update must replace the expiry that this node's own replica has taken.
-                FirstTry::Undecided(_) if self.outdated_by().is_some() => FirstTry::Skipped,
+                FirstTry::Undecided { .. } if self.outdated_by().is_some() => FirstTry::Skipped,
                 first => first,
             }),
         }
@@ -547,7 +555,6 @@ impl Payload {
             ttl,
             kind: Kind::String,
             expiry_version: None,
-            origin_age: 0,
         }
     }
 
@@ -561,8 +568,6 @@ impl Payload {
             body: self.value.clone().map_or(Body::Tombstone, Body::Value),
             kind: self.kind,
             covers: false,
-            origin_age: self.origin_age,
-            is_sloppy: false,
         }
     }
 
@@ -572,7 +577,7 @@ impl Payload {
             expires_at: record.expiry.at,
             ttl: None,
             kind: record.kind,
-            origin_age: record.origin_age,
+
             expiry_version: (!record.kind.is_mergeable()).then_some(record.expiry.version),
         }
     }
@@ -739,8 +744,8 @@ impl<'a> Homes<'a> {
         } else {
             ReadOp::new(self.count(), plan)
         };
-        if start.view.continues() || needs_synced_homes(level, self.is_sloppy) {
-            op.synced_only()
+        if start.view.continues() || !self.is_sloppy {
+            op.synced_only(self.is_sloppy)
         } else {
             op
         }
@@ -829,7 +834,9 @@ impl<'a> Homes<'a> {
                 .own
                 .or_else(|| self.near.iter().position(|&near| near))
                 .unwrap_or(0),
-            stand_ins: match self.is_sloppy {
+            stand_ins: match self.is_sloppy
+                || (level != Level::Linearizable && usize::from(need) > majority(self.count()))
+            {
                 true => StandIns::WhereNeeded,
                 false => StandIns::Never,
             },

@@ -287,7 +287,6 @@ impl Batch {
         if item.has_failed() {
             if let Op::Write { op, .. } = &item.operation {
                 count(&stats.superseded_writes, op.is_refused().into());
-                count(&stats.split_writes, op.is_split().into());
             }
             // Counted when it is not retried any more.
             return;

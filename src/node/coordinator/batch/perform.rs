@@ -74,7 +74,6 @@ impl Batch {
                 ReadAction::Repair { replica } if self.avoids_repair(state, item, replica) => {}
                 ReadAction::Repair { replica } => self.repair(state, item, replica),
                 ReadAction::Finished => {
-                    self.retry_if_reconnecting(state, item);
                     if let Some(op) = state.items[item].read() {
                         let is_evicted = op.is_evicted();
                         let is_ambiguous = op.is_ambiguous();

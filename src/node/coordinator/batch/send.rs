@@ -44,6 +44,13 @@ impl Batch {
             return state.leave_to_update(number);
         }
         let homes = self.homes_of(&state.items[number]);
+        if let Op::Write { op, .. } = &mut state.items[number].operation
+            && !self.down.is_empty()
+        {
+            op.spare(Voters::those(homes.len(), |home| {
+                !self.is_reachable(homes[home])
+            }));
+        }
         // The local copy first: if it is newer than this write, that is known before anything is
         // sent.
         let local = homes.iter().position(|&home| self.is_self(home));
@@ -256,8 +263,6 @@ impl Batch {
         let quorum = self.shared.node.quorum;
         let is_overlooked =
             stood_in_for.is_some() && op.may_be_overlooked() && !payload.kind.is_mergeable();
-        // Homes put a sloppy hint in order by consensus, whose ballot would hide later writes that are on no majority.
-        let is_sloppy = is_overlooked && quorum.w() >= quorum.majority_of_n();
         let record = RecordRef {
             version,
             expiry: Expiry {
@@ -270,8 +275,6 @@ impl Batch {
             covers: payload.value.is_some()
                 && (is_overlooked
                     || (stood_in_for.is_some() && op.missed_by() >= quorum.r().into())),
-            origin_age: payload.origin_age,
-            is_sloppy,
         };
         let key = ByteSlice::new(&state.items[item].key);
         let request = ReplicaRequest {

@@ -1,7 +1,7 @@
 //! Finds stand-ins for home nodes that are unreachable or slow.
 
 use super::{Batch, ExpireOp, Op, State};
-use quorate_core::model::{Level, NodeTag, PartitionId};
+use quorate_core::model::{NodeTag, PartitionId};
 use quorate_protocol::{Contact, ReadAction, StandIn, WriteAction};
 
 impl Batch {
@@ -63,31 +63,6 @@ impl Batch {
             self.send_first(state, item, number);
         }
         self.perform_read(state, item, actions);
-    }
-
-    /// Retries a read that has finished with stand-ins, if this node is still reconnecting after a cut.
-    pub(super) fn retry_if_reconnecting(&self, state: &mut State, number: usize) {
-        let item = &state.items[number];
-        let Op::Read(op) = &item.operation else {
-            return;
-        };
-        let is_for_edit = item.states.as_ref().is_some_and(|states| !states.is_read);
-        if !op.was_sloppy() || item.level() == Level::One || is_for_edit {
-            return;
-        }
-        let replied = (0..op.replicas())
-            .filter(|replica| op.has_replied(*replica))
-            .map(|replica| self.replica(state, number, replica));
-        if self
-            .shared
-            .node
-            .liveness(&self.view, state.now.monotonic)
-            .is_reconnecting(replied)
-            && let Some(op) = state.items[number].read_mut()
-        {
-            op.discount_stand_ins();
-            state.items[number].is_to_retry = true;
-        }
     }
 
     /// Replaces homes that are known to be unreachable at once, without waiting for a timeout.
@@ -212,7 +187,7 @@ impl Batch {
         self.homes_of(item).get(home).copied()
     }
 
-    fn is_reachable(&self, tag: NodeTag) -> bool {
+    pub(super) fn is_reachable(&self, tag: NodeTag) -> bool {
         self.is_self(tag) || !self.down.contains(&tag)
     }
 

@@ -1,10 +1,10 @@
-//! The route `AsUpdate`: a read or a plain write runs as an update, for as long as its [`PlainOp`] wants that.
+//! The route `AsUpdate`: a read or a plain write runs as an update.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::write_back::WriteBack;
 use crate::admission::{Admitted, of_plain};
@@ -15,10 +15,8 @@ use crate::coordinator::changes::{change_of, outcome_of};
 use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::{Next, Slot, refuse_all};
 use quorate_command::{Change, PlainWrite, Reply};
-use quorate_core::model::{Body, HlcTime, Kind, LARGE_COLLECTION_BYTES, Level, Record, Version};
-use quorate_net::time_budget;
-use quorate_protocol::times::absent_after;
-use quorate_protocol::{FirstTry, PlainOp, PlainStep, Presence, QuorumNotMet, Route, UpdateEnd};
+use quorate_core::model::{Body, Kind, LARGE_COLLECTION_BYTES, Record, Version};
+use quorate_protocol::{FirstTry, PlainStep, Presence, QuorumNotMet, Route, UpdateEnd};
 
 /// Runs requests as updates. `admitted` is the turn of the batch that has not finished them, if there was one.
 pub(in crate::coordinator) async fn run(
@@ -46,14 +44,16 @@ pub(in crate::coordinator) async fn run(
             shared,
             request: &slot.request,
         }
-        .start(slot.first_try, admitted.at, is_all_well)
+        .start(slot.first_try, is_all_well)
     }));
     for (slot, submitted) in slots.iter_mut().zip(all_submitted) {
         let update = AsUpdate {
             shared,
             request: &slot.request,
         };
-        let Some(replied) = async { update.reply(submitted?).await }.await else {
+        let Some(replied) =
+            async { update.reply(slot.first_try, admitted.at, submitted?).await }.await
+        else {
             slot.next = Next::Take(Route::StandIns);
             continue;
         };
@@ -80,82 +80,61 @@ pub(super) struct AsUpdate<'a> {
     pub(super) request: &'a Request,
 }
 
-/// An update in progress.
-struct Submitted {
-    op: PlainOp<Instant>,
-    reply: Result<PendingUpdate, UpdateError>,
-    /// The update's time limit, by the hybrid clock.
-    until: Option<HlcTime>,
-}
+type Submitted = Result<PendingUpdate, UpdateError>;
 
 impl AsUpdate<'_> {
     /// Submits the update. `None`: the request goes through stand-ins instead.
-    fn start(self, first: FirstTry, begun: Instant, is_all_well: bool) -> Option<Submitted> {
-        let timeout = self.shared.node.timeout;
-        let bytes = self.request.action.bytes();
-        let patience = (self.request.level != Level::Linearizable)
-            .then(|| time_budget(absent_after(timeout), bytes));
-        let op = PlainOp::new(first, begun, time_budget(timeout, bytes), patience);
-        let step = op.start((!is_all_well).then(|| self.presence()));
-        (step != PlainStep::StandIns).then(|| self.submit(op))
+    fn start(self, first: FirstTry, is_all_well: bool) -> Option<Submitted> {
+        let presence = (!is_all_well && self.request.counts_stand_ins()).then(|| self.presence());
+        (first.start(presence) != PlainStep::StandIns).then(|| self.submit(first))
     }
 
-    fn submit(self, mut op: PlainOp<Instant>) -> Submitted {
-        let node = &self.shared.node;
-        let now = node.env.clock.now();
-        let until = op.begin_update(now.monotonic).map(|limit| {
-            HlcTime::from_millis(node.clock.read(now.wall).millis().saturating_add(limit))
-        });
+    fn submit(self, first: FirstTry) -> Submitted {
         let mut change = self.change();
         if !self.request.is_read() {
+            let (tried, may_be_seen) = match first {
+                FirstTry::Undecided {
+                    version,
+                    may_be_seen,
+                } => (Some(version), may_be_seen),
+                FirstTry::Prevented | FirstTry::Skipped | FirstTry::NoMajority => (None, false),
+            };
             change = Change::Plain(Box::new(PlainWrite {
                 change,
-                tried: op.tried(),
-                until,
+                tried,
+                may_be_seen,
             }));
         }
-        let reply = self.shared.updater.submit(&self.request.key, change);
-        Submitted { op, reply, until }
+        self.shared.updater.submit(&self.request.key, change)
     }
 
-    /// Waits for the reply. `None`: the update was given up, and cannot replace anything that is written from now on.
-    async fn reply(self, mut submitted: Submitted) -> Option<Result<Reply, UpdateError>> {
+    /// Waits for the reply. `None`: the request goes on through stand-ins.
+    async fn reply(
+        self,
+        first: FirstTry,
+        begun: Instant,
+        mut submitted: Submitted,
+    ) -> Option<Result<Reply, UpdateError>> {
         let node = &self.shared.node;
         loop {
-            let replied = submitted.wait().await;
-            let now = node.env.clock.now();
-            let end = replied.as_ref().map(end_of);
-            let step = match end {
-                Some(end) => submitted.op.on_end(end, || self.presence(), now.monotonic),
-                None => submitted.op.on_wake(self.presence(), now.monotonic),
+            // Without a reply, the node is stopping.
+            let replied = async { submitted?.await.unwrap_or(Err(UpdateError::Uncertain)) }.await;
+            let Err(error) = replied else {
+                return Some(replied);
             };
-            let pass = |until| node.clock.hlc.observe(until, now.wall).is_ok();
-            match step {
-                PlainStep::StandIns if end.is_some() || submitted.until.is_some_and(pass) => {
-                    return None;
-                }
-                PlainStep::StandIns | PlainStep::Wait => {}
-                PlainStep::Reply => return Some(replied.unwrap_or(Err(UpdateError::Uncertain))),
-                PlainStep::Update(pause) => {
-                    if end == Some(UpdateEnd::Unknown) && submitted.op.tried().is_some() {
-                        self.shared
-                            .stats
-                            .split_writes
-                            .fetch_add(1, Ordering::Relaxed);
-                    }
-                    if !pause.is_zero() {
-                        sleep(pause).await;
-                    }
-                    submitted = self.submit(submitted.op);
-                }
+            let presence = self.request.counts_stand_ins().then(|| self.presence());
+            let has_time = node.env.clock.monotonic() < begun + node.timeout;
+            match first.after(end_of(error), presence, has_time) {
+                PlainStep::StandIns => return None,
+                PlainStep::Reply => return Some(replied),
+                PlainStep::Update(pause) => sleep(pause).await,
             }
+            submitted = self.submit(first);
         }
     }
 
     fn presence(self) -> Presence {
-        self.shared
-            .node
-            .presence(&self.request.key, self.request.is_sloppy)
+        self.shared.node.presence(&self.request.key, true)
     }
 
     /// The error of a request whose update has failed. `before`: the error of its batch, if that has failed.
@@ -169,6 +148,11 @@ impl AsUpdate<'_> {
                     ..first
                 })
             }
+            // "Nothing was changed" would be true of the update alone.
+            (
+                Some(first @ RequestError::Write(_)),
+                UpdateError::Busy | UpdateError::Locked | UpdateError::Overloaded,
+            ) => first,
             (Some(first @ RequestError::Write(_)), _) if is_unknown => first,
             _ if is_unknown && self.request.is_read() => RequestError::Contended,
             _ if is_unknown => RequestError::Write(self.presence().shortfall()),
@@ -258,24 +242,10 @@ impl AsUpdate<'_> {
     }
 }
 
-impl Submitted {
-    /// Waits for the update's reply. `None`: it is time to wake the state machine.
-    async fn wait(&mut self) -> Option<Result<Reply, UpdateError>> {
-        let replied = match (&mut self.reply, self.op.wakes_at()) {
-            (Err(error), _) => return Some(Err(*error)),
-            (Ok(reply), Some(at)) => timeout_at(at, reply).await.ok()?,
-            (Ok(reply), None) => reply.await,
-        };
-        // Without a reply, the node is stopping.
-        Some(replied.unwrap_or(Err(UpdateError::Uncertain)))
-    }
-}
-
-const fn end_of(replied: &Result<Reply, UpdateError>) -> UpdateEnd {
-    match replied {
-        Err(UpdateError::TooLate) => UpdateEnd::TooLate,
-        Err(UpdateError::Uncertain | UpdateError::AnswerLost) => UpdateEnd::Unknown,
-        Err(UpdateError::NotApplied(why)) => UpdateEnd::NotApplied(why.refusal),
-        Ok(_) | Err(_) => UpdateEnd::Final,
+const fn end_of(error: UpdateError) -> UpdateEnd {
+    match error {
+        UpdateError::Uncertain | UpdateError::AnswerLost => UpdateEnd::Unknown,
+        UpdateError::NotApplied(why) => UpdateEnd::NotApplied(why.refusal),
+        _ => UpdateEnd::Final,
     }
 }

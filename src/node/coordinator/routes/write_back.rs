@@ -35,7 +35,7 @@ pub(in crate::coordinator) async fn run(shared: &Arc<Inner>, slots: &mut [&mut S
 pub(super) struct WriteBack<'a>(pub(super) &'a Arc<Inner>);
 
 impl WriteBack<'_> {
-    /// Reads the keys of which a majority of the homes may have missed a write. That brings it from the stand-ins.
+    /// Reads the keys of which a majority of the homes may have missed a sloppy write. That brings it from the stand-ins.
     pub(super) async fn collect_hints<W: std::borrow::Borrow<Request>>(self, writes: &[W]) {
         let node = &self.0.node;
         let owed = Arc::clone(&self.0.owed.borrow());
@@ -48,7 +48,7 @@ impl WriteBack<'_> {
             let missing = homes
                 .iter()
                 .filter(|home| !owed.stand_ins(**home).is_empty());
-            missing.count() >= majority(homes.len())
+            write.counts_stand_ins() && missing.count() >= majority(homes.len())
         };
         let read = |write: &Request| {
             Slot::new(
@@ -84,8 +84,7 @@ impl WriteBack<'_> {
         {
             return;
         }
-        let takes_hints =
-            |write: &&Request| node.presence(&write.key, write.is_sloppy).takes_hints();
+        let takes_hints = |write: &&Request| node.presence(&write.key, true).takes_hints();
         let missed = Vec::from_iter(writes.iter().filter(takes_hints));
         for some in missed.chunks(WRITTEN_BACK_AT_ONCE) {
             join_all(

@@ -11,8 +11,6 @@
 //! A node that leaves the ring cannot wait for a home that is down. It sends that one's hints to the other homes of their
 //! keys, from which the home gets them by sync or anti-entropy.
 
-mod sloppy;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -136,7 +134,7 @@ impl Replay {
         let mut due = Vec::new();
         let mut progress = self.handoff.progress();
         progress.retain(|home, progress| progress.is_running || homes.contains_key(home));
-        for (home, hints) in homes {
+        for home in homes.into_keys() {
             let progress = progress.entry(home).or_default();
             let member = view.member(home);
             let is_removed = is_removed(member);
@@ -144,7 +142,7 @@ impl Replay {
                 progress.absent = None;
             }
             let is_due = progress.next.is_none_or(|next| next <= now) && !progress.is_running;
-            if !is_due || hints.sloppy == hints.count {
+            if !is_due {
                 continue;
             }
             if is_removed {

@@ -81,7 +81,6 @@ pub struct Handoff {
     hint_floor: floor::HintFloor,
     /// See [`Self::is_spared`]. `None`: no hint is.
     pub(crate) spared_until: Mutex<Option<Instant>>,
-    pub(crate) sloppy: SloppyReplay,
 }
 
 counters! {
@@ -162,7 +161,6 @@ impl Handoff {
             wake: Notify::new(),
             stats: HandoffStats::default(),
             hint_floor: floor::HintFloor::default(),
-            sloppy: SloppyReplay::default(),
         });
         handoff.load(&found);
         Ok(handoff)
@@ -193,7 +191,7 @@ impl Handoff {
         let order = lock(&self.order);
         let mut queues = self.queues();
         queues.set_bytes_max(self.bytes_max());
-        let before = (queues.count() > 0, queues.sloppy_homes());
+        let was_empty = queues.count() == 0;
         for (number, hint) in hints.iter().enumerate() {
             let reply = self.keep_one(&mut queues, hint, wall);
             if !matches!(reply, HintReply::Refused(_))
@@ -212,7 +210,7 @@ impl Handoff {
             }
             replies.push(reply);
         }
-        let is_first = before != (queues.count() > 0, queues.sloppy_homes());
+        let is_first = was_empty && queues.count() > 0;
         drop(queues);
         if is_first {
             self.notify();
@@ -607,7 +605,6 @@ impl Handoff {
     pub(crate) fn notify(&self) {
         self.changed.notify_one();
         self.wake.notify_one();
-        self.sloppy.wake.notify_one();
     }
 
     pub(crate) fn queues(&self) -> MutexGuard<'_, HintQueues> {
@@ -632,14 +629,6 @@ impl fmt::Debug for Handoff {
 
 fn summary(record: Option<&Record>) -> Option<Summary> {
     record.map(Record::summary)
-}
-
-/// What the task for sloppy hints shares with the rest of its node.
-#[derive(Debug, Default)]
-pub(crate) struct SloppyReplay {
-    pub(crate) wake: Notify,
-    /// Since when no pass has delivered anything.
-    pub(crate) stuck_since: Mutex<Option<Instant>>,
 }
 
 /// The progress of the replay to one home.
@@ -675,7 +664,7 @@ impl Progress {
 /// The name of the journal in the data directory.
 pub const JOURNAL: &str = "hints";
 /// Longer than a restart takes.
-pub(crate) const STRANDED_AFTER: Duration = Duration::from_secs(30);
+const STRANDED_AFTER: Duration = Duration::from_secs(30);
 const REWRITE_HINTS: usize = 1_000;
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use quorate_core::model::NodeTag;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Owed {
     stand_ins: BTreeMap<NodeTag, Vec<NodeTag>>,
-    sloppy: Vec<NodeTag>,
     has_unknown_copies: bool,
 }
 
@@ -24,20 +23,6 @@ impl Owed {
             stand_ins: owed,
             ..Self::default()
         }
-    }
-
-    /// Sets the nodes that hold writes that updates may miss.
-    #[must_use]
-    pub fn with_sloppy(self, mut sloppy: Vec<NodeTag>) -> Self {
-        sloppy.sort_unstable();
-        sloppy.dedup();
-        Self { sloppy, ..self }
-    }
-
-    /// The nodes that hold writes that updates may miss.
-    #[must_use]
-    pub fn sloppy(&self) -> &[NodeTag] {
-        &self.sloppy
     }
 
     /// Sets whether the disk of some member may hold records that are older than those of the homes.
@@ -62,7 +47,7 @@ impl Owed {
 
     /// Whether there are no hints in the ring.
     #[must_use]
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.stand_ins.is_empty()
     }
 

@@ -1,7 +1,7 @@
 //! Updates that meet plain writes.
 
 use super::*;
-use quorate_command::{PlainWrite, TOO_LATE};
+use quorate_command::{PlainWrite, RACED};
 
 fn plain(hlc: u64) -> Version {
     Version {
@@ -52,11 +52,11 @@ fn incremented() -> Proposed {
     op.proposal().unwrap().clone()
 }
 
-fn set(tried: u64, until: Option<HlcTime>) -> Updates {
+fn set(tried: u64, may_be_seen: bool) -> Updates {
     let write = PlainWrite {
         change: Change::Set("5".into(), None),
         tried: Some(plain(tried)),
-        until,
+        may_be_seen,
     };
     Updates {
         changes: vec![Change::Plain(Box::new(write))],
@@ -75,7 +75,7 @@ fn a_long_write_that_has_met_another_is_not_sent_as_a_difference() {
         Change::Plain(Box::new(PlainWrite {
             change,
             tried: None,
-            until: None,
+            may_be_seen: false,
         }))
     };
     let is_difference = |change| {
@@ -137,13 +137,14 @@ fn a_write_that_an_update_has_built_on_is_not_repeated() {
         ..home(0, "", Some(&result))
     };
     let homes = [updated, home(3, "0", None)];
-    for (tried, until, expected, reply) in [
-        (15, None, b"6", Reply::Ok),
-        (14, None, b"6", Reply::Ok),
-        (16, None, b"5", Reply::Ok),
-        (16, Some(HlcTime(29)), b"6", TOO_LATE),
+    for (tried, may_be_seen, expected, reply) in [
+        (15, true, b"6", Reply::Ok),
+        (14, false, b"6", Reply::Ok),
+        (16, false, b"5", Reply::Ok),
+        (16, true, b"6", RACED),
+        (21, true, b"5", Reply::Ok),
     ] {
-        let op = prepared(set(tried, until), 30, &homes);
+        let op = prepared(set(tried, may_be_seen), 30, &homes);
         assert_eq!(value(&op), expected, "{tried}");
         assert_eq!(accepted(op), Updated::Applied(vec![reply]));
     }
