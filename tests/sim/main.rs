@@ -290,6 +290,11 @@ fn a_ring_of_two_admits_a_member_that_has_lost_its_disk() {
 }
 
 #[test]
+fn a_node_that_has_left_with_a_full_disk_stores_its_epoch_later() {
+    Family::Levels.check(19);
+}
+
+#[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_transactions_are_noticed() {
     are_noticed(Family::Transfers, share::of(Breakage::OF_TRANSACTIONS));

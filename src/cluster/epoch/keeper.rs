@@ -41,8 +41,8 @@ pub struct RingKeeper {
     confirmations: Mutex<Confirmations>,
     /// The ID of the last ring that this node has given up. Other nodes may still send its epochs.
     forgotten: Mutex<Option<u64>>,
-    /// Why the last epoch that this node has received is not on its disk.
-    unstored: Mutex<Option<String>>,
+    /// The last epoch that this node has received, if it is not on its disk, and why.
+    unstored: watch::Sender<Option<(RingRecord, String)>>,
     /// See [`Self::close`]. Read only while `vote` is locked.
     is_closed: AtomicBool,
 }
@@ -153,7 +153,7 @@ impl RingKeeper {
             ),
             confirmations: Mutex::default(),
             forgotten: Mutex::default(),
-            unstored: Mutex::default(),
+            unstored: watch::Sender::new(None),
             is_closed: AtomicBool::new(false),
             vote: Mutex::new(vote),
             record: watch::Sender::new(record.map(Arc::new)),
@@ -306,7 +306,9 @@ impl RingKeeper {
             return;
         }
         let saved = self.save(&vote, Some(&record));
-        *lock(&self.unstored) = saved.as_ref().err().map(ToString::to_string);
+        let error = saved.as_ref().err();
+        self.unstored
+            .send_replace(error.map(|error| (record.clone(), error.to_string())));
         match saved {
             Ok(()) => {
                 info!(epoch = record.epoch, phase = ?record.phase, members = record.members.len(), "the ring has a new epoch");
@@ -341,16 +343,23 @@ impl RingKeeper {
         self.record()
     }
 
-    /// The error of the disk that keeps this node in an old epoch. Peers send the new one again and again.
+    /// The error of the disk that keeps this node in an old epoch.
     #[must_use]
     pub fn storing_error(&self) -> Option<String> {
-        lock(&self.unstored).clone()
+        Some(self.unstored.borrow().as_ref()?.1.clone())
     }
 
     /// Whether there is a [`Self::storing_error`].
     #[must_use]
     pub(crate) fn is_behind(&self) -> bool {
-        lock(&self.unstored).is_some()
+        self.unstored.borrow().is_some()
+    }
+
+    /// Waits until there is an epoch that the disk has refused, and returns it.
+    pub(crate) async fn unstored(&self) -> Option<RingRecord> {
+        let mut unstored = self.unstored.subscribe();
+        let refused = unstored.wait_for(Option::is_some).await.ok()?;
+        Some(refused.as_ref()?.0.clone())
     }
 
     /// Forgets the ring and the votes on it, so that this node can join another one. It blocks for the disk.
@@ -358,7 +367,7 @@ impl RingKeeper {
         let mut vote = self.vote_lock();
         self.save(&Vote::default(), None)?;
         *vote = Vote::default();
-        *lock(&self.unstored) = None;
+        self.unstored.send_replace(None);
         self.accepted.send_replace(None);
         *lock(&self.forgotten) = self.record.send_replace(None).map(|record| record.ring);
         Ok(())

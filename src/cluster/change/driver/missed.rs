@@ -1,9 +1,10 @@
-//! Epochs that a node has missed, because the one that decided them has died or cannot reach it.
+//! Epochs that a node has missed, because the one that decided them has died or cannot reach it, or its disk was full.
 //!
 //! Requests between nodes of different epochs are refused, and retried until their timeout. Gossip shows the difference too
 //! late for that. So the requests themselves make the later epoch travel, in either direction.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -65,8 +66,22 @@ impl RingChanges {
             call.in_ring(own.epoch).notify(call::Clock);
         }
     }
+
+    /// Stores an epoch that the disk has refused. Peers do not send it again to a node that they have given up for that.
+    pub(super) async fn store_missed(&self) {
+        let keeper = &self.proposing.keeper;
+        while let Some(record) = keeper.unstored().await {
+            sleep(STORE_PAUSE).await;
+            let keeper = Arc::clone(keeper);
+            let tasks = &self.proposing.node.env.tasks;
+            // An error: the node is stopping.
+            let _stopping = tasks.offload(move || keeper.receive(record)).await;
+        }
+    }
 }
 
 /// Within this time, the node that has decided an epoch has sent it to all that it can reach. If each node sent it to each
 /// other one meanwhile, that would only add to their load.
 const SPREAD_USUAL: Duration = Duration::from_millis(30);
+
+const STORE_PAUSE: Duration = Duration::from_secs(1);

@@ -136,7 +136,8 @@ impl RingChanges {
                 Box::pin(self.run_rounds()),
                 Box::pin(self.leave_ended_rings()),
                 self.send_missed(),
-                self.fetch_missed()
+                self.fetch_missed(),
+                Box::pin(self.store_missed())
             );
         })
     }
