@@ -399,15 +399,16 @@ impl Plan<'_> {
         keeper.set_on_gain(Box::new(move |record, cleared, fresh| {
             if let Some(service) = service.upgrade() {
                 service.prepare_for(record, cleared, fresh);
-                if record.loss_state() == LossState::Reopened
-                    && record.members.iter().any(|member| member.disk == disk)
-                {
+                let has_disk = record.members.iter().any(|member| member.disk == disk);
+                service.follow_loans(record, has_disk);
+                if record.loss_state() == LossState::Reopened && has_disk {
                     service.replica.on_reopening();
                 }
             }
         }));
         if let Some(record) = keeper.record() {
             self.service.prepare_for(&record, &[], &[]);
+            self.service.follow_loans(&record, false);
         }
         Some(RingChanges::new(driver::Parts {
             self_id: self.settings.node.clone(),
@@ -582,7 +583,8 @@ async fn catch_up(sync: SyncTask, restorer: Arc<Restorer>, handoff: Arc<Handoff>
     let node = &restorer.node;
     node.await_time(node.timeout, false).await;
     node.clock.trust.until_set().await;
-    tokio::join!(Box::pin(restorer.run()), Box::pin(sync.run()));
+    let loans = Arc::clone(&restorer).follow_loans(sync.begins_at);
+    tokio::join!(Box::pin(restorer.run()), Box::pin(sync.run()), loans);
 }
 
 /// The data of a node.

@@ -73,11 +73,14 @@ impl Error {
                 Self::Refused(error_text(error))
             }
             RequestError::Write(_)
+            | RequestError::DeletedUnknown
             | RequestError::Update(
                 UpdateError::Raced | UpdateError::Uncertain | UpdateError::AnswerLost,
             ) => Self::Uncertain(error.to_string()),
             RequestError::Update(UpdateError::NotApplied(why))
-                if why.refusal.is_some_and(Refusal::is_final) =>
+                if why
+                    .refusal
+                    .is_some_and(|why| why.is_final() && why != Refusal::Unknown) =>
             {
                 Self::Refused(error_text(error))
             }

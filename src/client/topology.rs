@@ -329,6 +329,7 @@ impl Topology {
         }
         view.turn(description.version, description.phase, members)
             .with_loss_state(description.loss_state)
+            .with_loans(&description.loans)
     }
 
     /// Starts to follow new members, and stops for those that have left.

@@ -91,6 +91,25 @@ impl NodeContext {
         self.service.as_ref().is_some_and(|own| own.is_barred())
     }
 
+    /// See [`ReplicaService::withholds_counts`].
+    pub(crate) fn withholds_counts(&self) -> bool {
+        self.service
+            .as_ref()
+            .is_some_and(|own| own.withholds_counts())
+    }
+
+    /// See [`ReplicaService::is_cut_off`].
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.service.as_ref().is_some_and(|own| own.is_cut_off())
+    }
+
+    /// Whether stand-ins keep the partition of a key.
+    pub(crate) fn is_lent(&self, key: &[u8]) -> bool {
+        let view = self.view.borrow();
+        !view.loans().is_empty() && view.loan(self.hashed(&view, key).partition).is_some()
+    }
+
     /// How far the ring's time is ahead of the time that clients mean.
     #[must_use]
     pub fn lead(&self) -> Lead {

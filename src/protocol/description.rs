@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_core::model::{CollectionSizes, Conflicts, Keyspaces, Levels, NodeTag, Quorum};
 use quorate_core::msgpack::{self, encode_named};
-use quorate_core::ring::{LossState, Member, Partitions, Phase};
+use quorate_core::ring::{Loan, LossState, Member, Partitions, Phase};
 
 /// The cluster as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +22,9 @@ pub struct Description {
     /// How the ring deals with losses.
     #[serde(default)]
     pub loss_state: LossState,
+    /// The partitions that stand-ins keep.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loans: Vec<Loan>,
     /// The members, and whether the node can reach them.
     pub members: Vec<Member>,
     /// Nodes that hold hints, each with the home that they are for.

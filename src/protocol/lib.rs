@@ -19,6 +19,7 @@ mod keys;
 mod last_copies;
 mod lease;
 mod liveness;
+pub mod loan;
 mod loss;
 mod merge;
 mod nearest;

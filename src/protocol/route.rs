@@ -17,7 +17,7 @@ use quorate_core::model::Level;
 /// | `SingleNode` | any other request on a node that is alone | it runs on the store at once | any route below |
 /// | `Update` | an atomic update | the homes decide it by consensus | `Transaction`, for a script |
 /// | `Lease` | a read at level `quorum` or `one` | this node answers under a lease or a standing grant | `Quorum` |
-/// | `AsUpdate` | a delete, a change of expiry, or a write to a contended key | as `Update`, and homes that are down get hints | `StandIns`, `WriteBack` |
+/// | `AsUpdate` | a delete, a change of expiry, or a write to a contended key | as `Update`, and homes that are down get hints | `StandIns`, `WriteBack`, or `Quorum` if the key is unknown |
 /// | `Quorum` | any other read or write | it is sent to the homes once; a final answer of the nearest one ends a read | `AsUpdate`, `Shared` |
 ///
 /// Two routes are never the first:

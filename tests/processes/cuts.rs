@@ -11,48 +11,68 @@ use support::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, skipped};
 #[ignore = "slow: starts a cluster"]
 fn a_split_gives_no_wrong_answer() {
     in_namespace("cuts::a_split_gives_no_wrong_answer", || {
-        let cluster = Cluster::start(5, &[FEW_PARTITIONS]);
-        let mut sides = [0, 2].map(|node| cluster.connect(node));
-        for command in ["SET s@ ann", "SET c@ 100"] {
+        let cluster = Cluster::start(5, &[FEW_PARTITIONS, "cache=none"]);
+        let [smaller, larger] = &mut [0, 2].map(|node| cluster.connect(node));
+        for command in ["SET s@ ann", "SET c@ 100", "SET old@ v"] {
             assert!(
-                on_keys(&mut sides[1], command).iter().all(Result::is_ok),
+                on_keys(larger, command).iter().all(Result::is_ok),
                 "{command}"
             );
         }
         cut(&cluster, &[0, 1], &[2, 3, 4]);
-        eventually("the split is noticed", PATIENCE, || {
-            [0, 2].iter().all(|node| {
-                cluster
-                    .reachable(*node)
-                    .iter()
-                    .filter(|is_up| **is_up)
-                    .count()
-                    <= 3
-            })
+        eventually("every key can be set", PATIENCE, || {
+            on_keys(larger, "SET c@ 0").iter().all(Result::is_ok)
         });
-        let [smaller, larger] = &mut sides;
         let deleted = on_keys(larger, "DEL s@");
-        assert!(deleted.contains(&Ok(Value::Int(1))) && deleted.iter().any(Result::is_err));
-        for (deleted, read) in deleted.iter().zip(on_keys(smaller, "GET s@")) {
-            assert!(deleted.is_err() || read.is_err(), "{read:?}");
+        let is_lent = |key: usize| {
+            deleted[key]
+                .as_ref()
+                .is_err_and(|error| error.code() == Some("UNCERTAIN"))
+        };
+        assert!(
+            (0..deleted.len()).all(|key| is_lent(key) || deleted[key] == Ok(Value::Int(1))),
+            "{deleted:?}"
+        );
+        for (key, read) in on_keys(larger, "GET old@").iter().enumerate() {
+            let is_unknown = read
+                .as_ref()
+                .is_err_and(|error| error.to_string().contains("the key is unknown"));
+            assert!(is_unknown || *read == Ok(bulk("v")), "old{key}: {read:?}");
         }
-        let set = on_keys(larger, "SET c@ 0");
-        let counted = on_keys(smaller, "INCR c@");
+        assert!(
+            on_keys(larger, "INCR c@")
+                .iter()
+                .all(|count| *count == Ok(Value::Int(1)))
+        );
+        for command in ["GET s@", "INCR c@"] {
+            assert!(
+                on_keys(smaller, command).iter().all(Result::is_err),
+                "{command}"
+            );
+        }
+        assert!(cluster.metric(2, "quorate_partitions_lent") > Some(0));
+        for told in [cluster.ask(2, &["ring", "status"]).0, cluster.doctor(2).0] {
+            assert!(
+                told.contains("are on loan to stand-ins") && told.contains("--force node-0 node-1"),
+                "{told}"
+            );
+        }
         run("nft", &["delete table ip cuts"]);
-        eventually("it is whole", PATIENCE, || cluster.settled());
+        eventually("the loan has ended", PATIENCE, || {
+            cluster.settled()
+                && (0..5).all(|node| cluster.metric(node, "quorate_partitions_lent") == Some(0))
+        });
         for client in [smaller, larger] {
-            for (key, read) in on_keys(client, "GET c@").into_iter().enumerate() {
-                match (&set[key], &counted[key]) {
-                    (Ok(_), Err(_)) => assert_eq!(read, Ok(bulk("0"))),
-                    // The `SET` may still have taken effect.
-                    (Err(_), _) => assert!(
-                        ["0", "100", "101"]
-                            .map(|text| Ok(bulk(text)))
-                            .contains(&read),
-                        "{read:?}"
-                    ),
-                    (Ok(_), Ok(count)) => panic!("both sides have changed key {key}: {count:?}"),
-                }
+            for (command, value) in [
+                ("GET c@", bulk("1")),
+                ("GET s@", Value::Nil),
+                ("GET old@", bulk("v")),
+            ] {
+                let read = on_keys(client, command);
+                assert!(
+                    read.iter().all(|read| read.as_ref() == Ok(&value)),
+                    "{command}: {read:?}"
+                );
             }
         }
     });

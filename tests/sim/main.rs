@@ -221,6 +221,7 @@ fn one_seed() {
         Family::Images => seeds::show(restarts::run(seed, breakage)),
         Family::StandIns => seeds::show(stand_ins::cases::run(seed, breakage)),
         Family::Splits => seeds::show(stand_ins::splits::run(seed, breakage)),
+        Family::Loans => seeds::show(stand_ins::loans::run(seed)),
         Family::Backlogs => seeds::show(backlogs::run(seed)),
         Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Crashes => seeds::show(crashes::run(seed)),

@@ -37,6 +37,7 @@ pub(crate) enum Family {
     Images,
     StandIns,
     Splits,
+    Loans,
     Standing,
     Finals,
     Sleepers,
@@ -48,7 +49,7 @@ pub(crate) enum Family {
 }
 
 impl Family {
-    const ALL: [Self; 23] = [
+    const ALL: [Self; 24] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -64,6 +65,7 @@ impl Family {
         Self::Images,
         Self::StandIns,
         Self::Splits,
+        Self::Loans,
         Self::Standing,
         Self::Finals,
         Self::Sleepers,
@@ -143,6 +145,7 @@ impl Family {
             Self::Stalls | Self::Races | Self::Losses | Self::Images | Self::Backlogs => true,
             Self::StandIns
             | Self::Splits
+            | Self::Loans
             | Self::Standing
             | Self::Finals
             | Self::Sleepers
@@ -242,6 +245,7 @@ impl Family {
             Self::Lifetimes => crate::lifetimes::run(seed).err(),
             Self::StandIns => crate::stand_ins::cases::run(seed, breakage).err(),
             Self::Splits => crate::stand_ins::splits::run(seed, breakage).err(),
+            Self::Loans => crate::stand_ins::loans::run(seed).err(),
         }
     }
 

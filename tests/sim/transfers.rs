@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::breakage::Breakage;
-use crate::cluster::{Cluster, Door, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
+use crate::cluster::{Cluster, Door, Membership, Memory, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::ring;
 use crate::run::{run_seed, spawn};
 use crate::world::faults::{Fault, Faults};
@@ -551,7 +551,9 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         has_ring_changes: ring::changes_in(seed, breakage),
         has_all_changes: false,
     };
-    let cluster = Cluster::start(seed, nodes, plan).with_sidecars(seed, plan.breakage.is_none());
+    let mut cluster = Cluster::evicting_only_when_full(seed, nodes, plan);
+    (0..cluster.nodes.len()).for_each(|node| cluster.start_node(node, &Memory::Nothing));
+    let cluster = cluster.with_sidecars(seed, plan.breakage.is_none());
     let network = cluster.network.clone();
     // As in QUIC. The duplicate of an update that was not applied could still be applied.
     network.deliver_once();

@@ -745,6 +745,9 @@ fn write_head(ring: &RingStatus, out: &mut dyn Write) -> anyhow::Result<()> {
     if let Some(change) = change {
         writeln!(out, "the ring is changing: {}", change_text(change))?;
     }
+    if let Some(loan) = &ring.loan {
+        writeln!(out, "{loan}\nto end the loan: {}", loan.advice())?;
+    }
     if !ring.waiting.is_empty() {
         writeln!(out, "waiting to join: {}", ring.waiting.join(", "))?;
     }

@@ -51,7 +51,7 @@ impl AntiEntropy {
             let keys = replica.take_late_writes();
             // Meanwhile the other homes get the write too, and it is retried if too few of them took it.
             sleep(LATE_WRITES_PAUSE).await;
-            let view = Arc::clone(&self.parts.node.view.borrow());
+            let view = self.parts.node.view.borrow().unlent();
             let is_missing = |key: &Vec<u8>| {
                 let key = self.hashed(key, &view);
                 view.homes(key.partition)
@@ -93,7 +93,7 @@ impl AntiEntropy {
     }
 
     async fn settle(&self, keys: &[Vec<u8>], origin: Origin) -> u64 {
-        let view = Arc::clone(&self.parts.node.view.borrow());
+        let view = self.parts.node.view.borrow().unlent();
         let mut changed = 0;
         for keys in keys.chunks(KEYS_A_CALL) {
             let doubtful = self.query(keys, &view).await;

@@ -40,7 +40,7 @@ impl AntiEntropy {
     }
 
     async fn check_group(&self, group: u16) {
-        let view = Arc::clone(&self.parts.node.view.borrow());
+        let view = self.parts.node.view.borrow().unlent();
         let partitions = self.without_digests(group, &view);
         if partitions.is_empty() {
             return;

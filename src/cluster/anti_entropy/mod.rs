@@ -218,7 +218,7 @@ impl AntiEntropy {
     /// Compares partitions with peers now, whatever their digests say: one partition or all, with one peer or
     /// with all other homes. Returns the number of sessions.
     pub fn want(&self, partition: Option<PartitionId>, peer: Option<NodeTag>) -> usize {
-        let view = Arc::clone(&self.parts.node.view.borrow());
+        let view = self.parts.node.view.borrow().unlent();
         let own = self.parts.node.self_tag;
         let mut queue = VecDeque::new();
         for one in view.params().partitions.all() {
@@ -321,7 +321,7 @@ impl AntiEntropy {
                 changed = epoch.changed() => if changed.is_ok() { true } else { return },
                 () = news => false,
             };
-            let view = Arc::clone(&self.parts.node.view.borrow());
+            let view = self.parts.node.view.borrow().unlent();
             let mut may_purge = false;
             if is_new {
                 let epoch = *epoch.borrow_and_update();
@@ -440,6 +440,7 @@ impl AntiEntropy {
                 if store.has_aged(partition)
                     && agreement.is_unanimous(*self_tag, partition, view)
                     && !owed.bars_purges(view.homes(partition))
+                    && self.parts.replica.lending.of(partition).is_none()
                 {
                     groups
                         .entry(Store::group(partition))
@@ -476,7 +477,9 @@ impl AntiEntropy {
         let mut due = Vec::new();
         for partition in view.params().partitions.all() {
             let homes = view.writers(partition);
-            if homes.contains(&self.parts.node.self_tag) {
+            if homes.contains(&self.parts.node.self_tag)
+                || self.parts.replica.lending.keeps(partition)
+            {
                 left.remove(&partition);
                 continue;
             }
@@ -545,18 +548,20 @@ impl AntiEntropy {
             node: NodeContext { self_tag, .. },
             ..
         } = &self.parts;
-        let view = Arc::clone(&self.parts.node.view.borrow());
+        let view = self.parts.node.view.borrow().unlent();
         // Meanwhile this node may have become a home of some of them.
-        let is_left = |partition: &&PartitionId| !view.writers(**partition).contains(self_tag);
+        let is_left = |partition: &&PartitionId| {
+            !view.writers(**partition).contains(self_tag) && !replica.lending.keeps(**partition)
+        };
         let partitions: Vec<PartitionId> = partitions.iter().filter(is_left).copied().collect();
         // This comes first: a node that copies from here must not take an emptied partition for complete.
         for &partition in &partitions {
             replica.set_no_source(partition);
         }
         let cleared = store.clear(&partitions);
-        let view = Arc::clone(&self.parts.node.view.borrow());
+        let view = self.parts.node.view.borrow().unlent();
         for partition in partitions {
-            if view.writers(partition).contains(self_tag) {
+            if view.writers(partition).contains(self_tag) || replica.lending.keeps(partition) {
                 // It has just become a home again, and may have accepted writes.
                 replica.set_lost(partition);
             }
@@ -668,7 +673,7 @@ impl AntiEntropy {
 
     /// The next batch: the peer, the partitions, and whether an administrator requested it. It counts as begun.
     fn next(&self) -> Option<(NodeTag, Vec<PartitionId>, bool)> {
-        let view = Arc::clone(&self.parts.node.view.borrow());
+        let view = self.parts.node.view.borrow().unlent();
         let now = self.parts.node.env.clock.monotonic();
         let mut agreement = lock(&self.agreement);
         let mut due = lock(&self.due);

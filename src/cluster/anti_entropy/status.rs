@@ -95,7 +95,7 @@ impl AntiEntropy {
     /// How far this node agrees with its peers.
     #[must_use]
     pub fn report(&self, self_id: &str) -> RepairReport {
-        let view = self.parts.node.view.borrow().clone();
+        let view = self.parts.node.view.borrow().unlent();
         let own = self.parts.node.self_tag;
         let now = self.parts.node.env.clock.wall();
         let mut shared = std::collections::BTreeMap::new();

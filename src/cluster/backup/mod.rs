@@ -101,6 +101,9 @@ impl<'a> Backup<'a> {
         }
         for lead in LEADS_MS.map(Duration::from_millis) {
             let view = Arc::clone(&node.view.borrow());
+            if !view.loans().is_empty() {
+                return Err(BackupError::TooFew);
+            }
             let now = node.clock.read(node.env.clock.wall()).millis();
             // The last bits tell backups apart that begin together.
             let at = HlcTime(

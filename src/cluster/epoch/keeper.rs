@@ -17,6 +17,7 @@ use tracing::{info, warn};
 
 use super::confirmations::Confirmations;
 use super::gaps::EpochGaps;
+use quorate_core::model::HlcTime;
 use quorate_core::model::{NodeId, NodeTag, PartitionId, Record, RecordRef, Version, lock};
 use quorate_core::ring::RingRecord;
 use quorate_core::wire::{
@@ -24,6 +25,7 @@ use quorate_core::wire::{
     from_wire, to_wire,
 };
 use quorate_env::{Disk, DiskError, SeededRng};
+use quorate_protocol::{PERMIT_AT_VOTER, loan};
 
 /// The newest epoch of the ring that a node knows, and its votes.
 pub struct RingKeeper {
@@ -230,21 +232,46 @@ impl RingKeeper {
         }
     }
 
-    /// Confirms the permit of a node for an epoch, if this is the voter that it means and no later epoch may be decided.
-    pub fn confirm(&self, node: NodeTag, epoch: u64, disk: u64, now: Instant) -> bool {
+    /// Confirms the permit of a node for an epoch, if this is the voter that it means and no later epoch may be decided. `clock` is
+    /// that of this node.
+    pub fn confirm(
+        &self,
+        node: NodeTag,
+        asked: call::Permit,
+        now: Instant,
+        clock: HlcTime,
+    ) -> bool {
         // Locked first, so that a census in the next epoch finds the node.
         let mut confirmations = lock(&self.confirmations);
         let accepted = self.accepted.borrow().as_ref().map(|(epoch, _)| *epoch);
-        let is_confirmed = disk == self.disk_id
-            && accepted.max(self.record().map(|known| known.epoch)) <= Some(epoch);
+        let record = self.record();
+        let is_confirmed = asked.disk == self.disk_id
+            && accepted.max(record.as_ref().map(|known| known.epoch)) <= Some(asked.epoch);
         if is_confirmed {
-            confirmations.add(node, now);
+            // In a later epoch, the node may ask for the longer kind.
+            let lends =
+                record.is_some_and(|known| known.loans().is_some() && known.epoch == asked.epoch);
+            let time = if lends {
+                loan::PERMIT_AT_VOTER
+            } else {
+                PERMIT_AT_VOTER
+            };
+            // A little more than the holder takes, whose reading of this clock is a later one.
+            let ceiling = clock
+                .millis()
+                .saturating_add(loan::PERMIT_AT_HOLDER.mul_f64(1.1));
+            confirmations.add(node, now, time, HlcTime::from_millis(ceiling));
         }
         is_confirmed
     }
 
     pub(super) fn permit_holders(&self, now: Instant) -> Option<Vec<NodeTag>> {
         lock(&self.confirmations).holders(now)
+    }
+
+    /// No node whose permit has ended may have voted for a later version.
+    pub(super) fn ended_ceiling(&self, now: Instant) -> HlcTime {
+        lock(&self.confirmations).ended_ceiling(now)
     }
 
     /// Changes whenever this node accepts a value.

@@ -6,72 +6,112 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::decide::Proposing;
 use super::keeper::RingKeeper;
-use quorate_core::model::{NodeTag, PartitionId, lock, majority};
+use quorate_core::model::{HlcTime, NodeTag, PartitionId, lock, majority};
 use quorate_core::msgpack::Decode;
-use quorate_core::ring::RingRecord;
-use quorate_core::wire::{FrameReader, NodeCensus, Operation, StopIntent, call};
+use quorate_core::ring::{RingRecord, View};
+use quorate_core::wire::{FrameReader, LoanCensus, NodeCensus, Operation, StopIntent, call};
 use quorate_net::FrameContext;
 use quorate_node::calls::collector::Collector;
 use quorate_node::context::NodeContext;
+use quorate_node::replica::{PermitUse, RingPermit};
 use quorate_node::service::ReplicaService;
-use quorate_protocol::PERMIT_AT_HOLDER;
+use quorate_protocol::{PERMIT_AT_HOLDER, loan};
 
 impl Proposing {
     /// Runs for as long as the environment's tasks run. `continues`: the setting of this node. It counts even before the
     /// ring's does, because a node may be cut off before it learns of that.
     pub(crate) async fn keep_permit(&self, service: &ReplicaService, continues: bool) {
-        let mut epochs = self.keeper.watch();
+        let mut views = service.view.clone();
         let permit = &service.replica.permit;
         // They overlap, so that slow replies count too. Each ends with the permit that it asks for.
         let mut attempts = FuturesUnordered::new();
+        let mut used_at = service.leases.now();
+        let mut unanswered_since = None;
         loop {
-            let record = epochs.borrow_and_update().clone();
-            let record = record.filter(|record| record.continues() || continues);
-            permit.require(record.is_some());
-            let pause = match record {
-                Some(record) => {
-                    let asked = service.leases.now();
-                    attempts.push(async move {
-                        self.is_confirmed(&record)
-                            .await
-                            .then_some((asked, record.ring))
-                    });
-                    let Ok(Some(Some((asked, ring)))) = timeout(REPLY_USUAL, attempts.next()).await
-                    else {
-                        sleep(RETRY_AFTER).await;
-                        continue;
-                    };
-                    attempts.clear();
-                    permit.on_confirmed(ring, service.leases.now(), service.clock.wall());
-                    permit.extend(asked + PERMIT_AT_HOLDER);
-                    (asked + RENEW_AFTER).saturating_sub(service.leases.now())
-                }
-                None if continues => RENEW_AFTER,
-                None => Duration::MAX,
+            let view = Arc::clone(&views.borrow_and_update());
+            let record = self.keeper.record();
+            let purpose = record.as_deref().and_then(|record| {
+                PermitUse::of(record).or_else(|| continues.then_some(PermitUse::Losses))
+            });
+            let is_current = record
+                .as_ref()
+                .is_none_or(|record| record.epoch == view.version());
+            if is_current || purpose.is_some() {
+                permit.require(purpose);
+            }
+            let asked = service.leases.now();
+            // While members are missing, the ring must know that this one is not.
+            let is_unsettled = !view.is_whole() || unanswered_since.is_some();
+            if permit.take_use() || is_unsettled || purpose == Some(PermitUse::Losses) {
+                used_at = asked;
+            }
+            let terms = purpose
+                .map(Terms::of)
+                .filter(|_| asked < used_at + REST_AFTER);
+            // A permit for an epoch by which this node does not act yet would let it serve in the last one.
+            let pause = if let Some((record, terms)) = record.zip(terms)
+                && is_current
+            {
+                attempts.push(async move {
+                    Some((
+                        asked,
+                        record.ring,
+                        self.confirmed(&record, terms.time).await?,
+                    ))
+                });
+                let Ok(Some(Some((asked, ring, clock)))) =
+                    timeout(terms.renewal * 2 / 3, attempts.next()).await
+                else {
+                    sleep(RETRY_AFTER).await;
+                    if service.leases.now()
+                        >= *unanswered_since.get_or_insert(asked) + self.node.timeout
+                    {
+                        permit.on_silence(service.leases.now());
+                    }
+                    continue;
+                };
+                attempts.clear();
+                unanswered_since = None;
+                permit.on_confirmed(ring, service.leases.now(), service.clock.wall());
+                permit.extend(
+                    asked + terms.time,
+                    HlcTime::from_millis(clock.millis().saturating_add(terms.time)),
+                );
+                (asked + terms.renewal).saturating_sub(service.leases.now())
+            } else if continues || !is_current {
+                RETRY_AFTER
+            } else {
+                Duration::MAX
             };
-            drop(timeout(pause, epochs.changed()).await);
+            drop(timeout(pause, until_due(&mut views, &view, permit)).await);
+            // However many requests want it.
+            sleep((asked + PAUSE_MIN).saturating_sub(service.leases.now())).await;
         }
     }
 
-    async fn is_confirmed(&self, record: &RingRecord) -> bool {
+    /// Asks the voters for a permit. If most of them confirm it, returns a time that all their clocks have reached.
+    async fn confirmed(&self, record: &RingRecord, wait_max: Duration) -> Option<HlcTime> {
         let node = &self.node;
         let voters = record.voters();
         let now = self.node.env.clock.now();
+        let mut least = node.clock.read(now.wall);
         let (collector, mut replies) = Collector::new(voters.len(), |response| {
-            Ok(response.reply_to::<call::Permit>()? == Ok(call::Confirmed))
+            let is_confirmed = response.reply_to::<call::Permit>()? == Ok(call::Confirmed);
+            Ok(is_confirmed.then_some(response.clock))
         });
         let mut lacking = majority(voters.len());
         for (voter, disk) in voters {
+            let asked = call::Permit {
+                epoch: record.epoch,
+                disk,
+            };
             if voter == node.self_tag {
-                lacking -=
-                    usize::from(
-                        self.keeper
-                            .confirm(voter, record.epoch, disk, now.monotonic),
-                    );
+                lacking -= usize::from(self.keeper.confirm(voter, asked, now.monotonic, least));
                 continue;
             }
             let mut operations = node.frame(now.wall);
@@ -80,25 +120,80 @@ impl Proposing {
                 ring: Some(record.epoch),
                 ..operations.context().clone()
             });
-            operations.push(call::Permit {
-                epoch: record.epoch,
-                disk,
-            });
-            collector.call(node, voter, &operations, now.monotonic + PERMIT_AT_HOLDER);
+            operations.push(asked);
+            collector.call(node, voter, &operations, now.monotonic + wait_max);
         }
         drop(collector);
-        while lacking > 0
-            && let Some((_, is_confirmed)) = replies.recv().await
-        {
-            lacking -= usize::from(is_confirmed);
+        while lacking > 0 {
+            if let (_, Some(clock)) = replies.recv().await? {
+                least = least.min(clock);
+                lacking -= 1;
+            }
         }
-        lacking == 0
+        Some(least)
     }
+}
+
+/// Resolves when a request waits for the permit, there is another epoch, or members have gone missing.
+async fn until_due(views: &mut watch::Receiver<Arc<View>>, known: &View, permit: &RingPermit) {
+    let is_news = |next: &Arc<View>| {
+        next.version() != known.version() || (known.is_whole() && !next.is_whole())
+    };
+    tokio::select! {
+        biased;
+        Ok(_) = views.wait_for(is_news) => {}
+        () = permit.wanted.notified() => {}
+    }
+}
+
+/// How long a permit lasts, and when it is renewed. Three more attempts fit into the rest.
+#[derive(Clone, Copy)]
+struct Terms {
+    time: Duration,
+    renewal: Duration,
+}
+
+impl Terms {
+    const fn of(purpose: PermitUse) -> Self {
+        let (time, renewal_ms) = match purpose {
+            PermitUse::Losses => (PERMIT_AT_HOLDER, 1_500),
+            PermitUse::Loans => (loan::PERMIT_AT_HOLDER, 500),
+        };
+        Self {
+            time,
+            renewal: Duration::from_millis(renewal_ms),
+        }
+    }
+}
+
+/// The reply of this node to [`call::LoanCensus`]. Its clock moves past all that absent homes may have voted for.
+pub fn own_loan_census(service: &ReplicaService, keeper: &RingKeeper) -> LoanCensus {
+    let replica = &service.replica;
+    let now = service.clock.now();
+    let mut census = LoanCensus {
+        epoch: service.view.borrow().version(),
+        disk: keeper.disk_id(),
+        permits: keeper.permit_holders(now.monotonic),
+        ..LoanCensus::default()
+    };
+    replica
+        .clock
+        .note(keeper.ended_ceiling(now.monotonic), now.wall);
+    for (partition, lent) in replica.lending.all() {
+        census
+            .keeping
+            .extend(lent.keeping.map(|keeping| (partition, keeping)));
+        if replica.is_complete(partition) && replica.has_waited(now.monotonic) {
+            census.ready.insert(partition);
+            census.copied.extend(lent.is_copied.then_some(partition));
+        }
+    }
+    census
 }
 
 /// The reply of this node to [`call::Census`].
 pub fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
-    let view = Arc::clone(&service.view.borrow());
+    let view = service.view.borrow().unlent();
     let replica = &service.replica;
     let epoch = view.version();
     let has = |partition| {
@@ -175,7 +270,8 @@ pub(crate) async fn ask_for_census<T: for<'a> Decode<'a> + Send + 'static>(
     all
 }
 
-/// Three more attempts fit into the rest of a permit.
-const RENEW_AFTER: Duration = Duration::from_millis(1_500);
-const REPLY_USUAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+
+/// In a ring that lends, a member without requests stops renewing after this time.
+const REST_AFTER: Duration = Duration::from_mins(1);

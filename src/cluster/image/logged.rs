@@ -147,7 +147,7 @@ impl Restart {
         let Some(log) = self.log_with(partition) else {
             return CopyStanding::Image;
         };
-        let has_moved = self.log.view.borrow().homes(partition) != self.view.homes(partition);
+        let has_moved = self.log.view.borrow().own_homes(partition) != self.view.homes(partition);
         if log.sealed.contains(&partition) && !has_moved {
             CopyStanding::Sealed {
                 has_cache: log.has_cache(partition),
@@ -164,6 +164,19 @@ impl Restart {
             self.resume_at(log.saved.mark(), &log.saved.flushes())
                 .is_ok()
         })
+    }
+
+    /// Whether the saved records may be read: the clock has reached them, and no cut is still to be decided.
+    pub(crate) fn knows_its_end(&self) -> bool {
+        let found = lock(&self.found);
+        let has_crashed = found
+            .log
+            .as_ref()
+            .is_some_and(|log| matches!(log.saved.end(), LogEnd::Crashed(_)));
+        let is_known = found.is_loaded
+            && (found.is_settled || !has_crashed || self.replica.seals.count() == 0);
+        drop(found);
+        is_known && self.has_resumed()
     }
 
     /// Whether the end of the log is known.

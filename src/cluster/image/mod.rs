@@ -99,7 +99,7 @@ impl Restart {
         agreed: Arc<AgreedClock>,
         config: Config,
     ) -> Result<Arc<Self>, DiskError> {
-        let view = Arc::clone(&node.view.borrow());
+        let view = node.view.borrow().unlent();
         let disk = &node.env.disk;
         let this = Arc::new(Self {
             owner: owner(node.self_tag, &view, &**directory),
@@ -346,6 +346,25 @@ impl Restart {
             self.replica.seals.set(partition, false);
         }
         read.ok()
+    }
+
+    /// Reads all that was saved of a partition that this node keeps for its homes. `None`: nothing was, or it is damaged.
+    pub(crate) fn read_kept(&self, partition: PartitionId) -> Option<Vec<RecordSet>> {
+        let found = lock(&self.found);
+        let log = found.log.clone();
+        let image = found
+            .image
+            .clone()
+            .filter(|image| image.sections.contains_key(&partition));
+        drop(found);
+        let logged =
+            log.map(|log| log.read(partition, &self.log.cuts(), self.work_bytes(), self.hasher));
+        let sets = logged
+            .into_iter()
+            .chain(image.map(|image| image.read(partition, self.hasher)));
+        sets.collect::<Result<Vec<_>, _>>()
+            .ok()
+            .filter(|sets| !sets.is_empty())
     }
 
     /// A sealed partition, with the keys that the store has taken since the start.

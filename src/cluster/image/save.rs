@@ -13,6 +13,7 @@ use crate::membership::Directory;
 use quorate_config::Persist;
 use quorate_core::model::{CacheRules, HlcTime};
 use quorate_core::ring::View;
+use quorate_core::wire::Keeping;
 use quorate_env::trim_memory;
 use quorate_store::Store;
 
@@ -34,7 +35,7 @@ impl Saving {
         directory: &dyn Directory,
         wait_max: Duration,
     ) -> Self {
-        let view = directory.last_view(wait_max);
+        let view = directory.last_view(wait_max).unlent();
         restart.log.identity();
         let label = Label {
             owner: owner(restart.owner.node, &view, directory),
@@ -195,7 +196,11 @@ impl Saving {
         let view = &self.view;
         let held = Store::partitions_of(group).filter(|partition| {
             u32::from(partition.0) < self.label.owner.partitions
-                && view.writers(*partition).contains(&self.label.owner.node)
+                && (view.writers(*partition).contains(&self.label.owner.node)
+                    || replica
+                        .lending
+                        .of(*partition)
+                        .is_some_and(|lent| lent.keeping >= Some(Keeping::Saved)))
         });
         // Before the records: work on other threads may outlive the node.
         let states = BTreeMap::from_iter(held.map(|partition| {

@@ -14,7 +14,7 @@ use crate::membership::roster::Candidate;
 use crate::membership::servers::ServerList;
 use quorate_core::model::{Millis, NodeId, NodeTag};
 use quorate_core::msgpack::{decode, encode_named};
-use quorate_core::ring::{LossState, Member, Phase, epoch_of};
+use quorate_core::ring::{Loan, LossState, Member, Phase, epoch_of};
 use quorate_core::wire::call;
 use quorate_net::{CallError, Lane};
 use quorate_node::context::NodeContext;
@@ -104,6 +104,8 @@ pub struct Outline {
     pub(crate) phase: Phase,
     pub(crate) loss_state: LossState,
     pub(crate) loss_epoch: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) loans: Vec<Loan>,
     pub(crate) members: Vec<Member>,
     /// The nodes that run and may have subscribers, but are no reachable members.
     pub(crate) outsiders: Vec<Member>,

@@ -827,9 +827,16 @@ impl Inner {
             .with_ring_id(record.ring);
         if before.epoch() != Some(record.epoch) {
             let own = self.config.id.tag();
-            let cleared = BTreeSet::from_iter(
+            let before = &before.clone().with_loans(&[]);
+            let mut cleared = BTreeSet::from_iter(
                 gained(before, &view, record, own).chain(outdated(before, record, own)),
             );
+            // A forced removal may make a keeper a home.
+            for (partition, keepers) in record.open_loans().iter().flat_map(|loan| &loan.keepers) {
+                if keepers.contains(&own) {
+                    cleared.remove(partition);
+                }
+            }
             // With another data directory, it may have acted by this epoch before.
             let is_first_time = record
                 .member(&self.config.id)
@@ -842,7 +849,7 @@ impl Inner {
             self.keeper
                 .gain(record, &Vec::from_iter(cleared), &Vec::from_iter(fresh));
         }
-        view
+        view.with_loans(record.open_loans())
     }
 
     /// Publishes this node's state. chitchat ignores values that have not changed.

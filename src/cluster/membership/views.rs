@@ -43,6 +43,7 @@ pub(super) fn first_view(
         .turn(record.epoch, record.phase, members)
         .with_loss_state(record.loss_state())
         .with_ring_id(record.ring)
+        .with_loans(record.open_loans())
 }
 
 /// A member with the properties that an epoch gives it, and the others from `known`.

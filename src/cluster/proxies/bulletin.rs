@@ -65,6 +65,7 @@ fn outline(status: &NodeStatus) -> Outline {
         version: view.version(),
         phase: view.phase(),
         loss_state: view.loss_state(),
+        loans: view.loans().to_vec(),
         loss_epoch: directory.loss_epoch(),
         members: view.members().to_vec(),
         outsiders: outsiders

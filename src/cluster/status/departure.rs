@@ -34,7 +34,7 @@ impl RingAdmin<'_> {
     {
         Box::pin(async move {
             let status = self.0;
-            let view = status.coordinator.view();
+            let view = status.coordinator.view().unlent();
             let nodes = status.membership.candidates();
             let own = view
                 .member(status.self_id.tag())

@@ -82,7 +82,7 @@ impl NodeStatus {
 
     async fn stop_risk(&self, persists: bool) -> (StopRisk, usize) {
         let own = self.self_id.tag();
-        let view = self.coordinator.view();
+        let view = self.coordinator.view().unlent();
         let others = view.members().iter().map(|member| member.tag);
         let mut others =
             BTreeSet::from_iter(others.filter(|tag| *tag != own && view.homes_held(*tag) > 0));

@@ -1,6 +1,7 @@
 //! The status of a node as rows of `/metrics`.
 
 use super::NodeStatus;
+use super::loan_report::LoanReport;
 use quorate_core::model::{Metric, lock};
 use quorate_core::ring::{Phase, View};
 
@@ -78,7 +79,7 @@ impl NodeStatus {
         rows
     }
 
-    fn ring_metrics(&self, view: &View) -> [Metric; 6] {
+    fn ring_metrics(&self, view: &View) -> [Metric; 7] {
         // A change can go on while members are down.
         let now = self.env.clock.monotonic();
         let is_stuck = match view.phase() {
@@ -105,6 +106,12 @@ impl NodeStatus {
                 "partitions_without_quorum",
                 "Partitions with fewer reachable homes than r or w need",
                 self.partitions_without_quorum() as u64,
+            ),
+            Metric::gauge(
+                "partitions_lent",
+                "Partitions that stand-ins keep because most of their homes are away",
+                LoanReport::of(&self.coordinator.view())
+                    .map_or_default(|loan| loan.partitions as u64),
             ),
             Metric::gauge(
                 "ring_loss_epoch",

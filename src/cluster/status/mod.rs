@@ -5,6 +5,7 @@ mod departure;
 mod former_proxies;
 pub(crate) mod key_owners;
 mod last_copies;
+pub mod loan_report;
 pub(crate) mod metrics;
 mod partition_counts;
 mod protocols;

@@ -40,7 +40,7 @@ impl PartitionCensus {
         for partition in view.params().partitions.all() {
             counts.stored += u32::from(replica.is_source(partition, ring));
             if !replica.is_complete(partition) {
-                counts.syncing += usize::from(view.homes(partition).contains(&own));
+                counts.syncing += usize::from(view.own_homes(partition).contains(&own));
                 counts.missing +=
                     u64::from(view.phase() == Phase::Copying && view.is_other(partition, own));
             }

@@ -71,7 +71,7 @@ pub enum NotReady {
     #[error(transparent)]
     Unborn(BirthWait),
     /// The node has no permit: most voters do not confirm that it may serve.
-    #[error("most voters of the ring do not confirm this node, so it serves no keys (on_loss)")]
+    #[error("most voters of the ring do not confirm this node, so it serves no keys")]
     CutOff,
     /// The node started a moment ago, and is not a voter on updates yet.
     #[error("the node is not a voter on atomic updates yet")]
@@ -135,7 +135,7 @@ impl NodeStatus {
             let is_refused = matches!(self.readiness(), Err(NotReady::Refused(_)));
             return self.serves() || (*self.has_started.borrow() && !is_unfit && !is_refused);
         }
-        let view = self.coordinator.view();
+        let view = self.coordinator.view().unlent();
         let Some(own) = view
             .member(self.self_id.tag())
             .filter(|own| own.state != MemberState::Joining && view.epoch().is_some())
@@ -174,7 +174,7 @@ impl NodeStatus {
     /// How many partitions have fewer reachable homes than r or w need, on either side of a change.
     #[must_use]
     pub(crate) fn partitions_without_quorum(&self) -> usize {
-        let view = self.coordinator.view();
+        let view = self.coordinator.view().unlent();
         let quorum = self.coordinator.node().quorum;
         let need = usize::from(view.needed(quorum.r().max(quorum.w())));
         if view.is_whole() && view.homes(PartitionId(0)).len() >= need {
@@ -204,7 +204,7 @@ impl NodeStatus {
 
     /// Checks that no partition lacks voters because one home is down and another syncs.
     pub fn check_voters(&self) -> Result<(), NotReady> {
-        let view = self.coordinator.view();
+        let view = self.coordinator.view().unlent();
         if view.is_whole() {
             return Ok(());
         }
@@ -256,7 +256,7 @@ impl NodeStatus {
         ) {
             return false;
         }
-        let view = self.coordinator.view();
+        let view = self.coordinator.view().unlent();
         let mut loads = self.membership.loads();
         loads.insert(self.self_id.clone(), self.load());
         let votes = |member: &&Member| {
@@ -303,7 +303,7 @@ impl NodeStatus {
     /// Whether this node cannot serve for a reason that other nodes may not have, so that its clients should go to them.
     #[must_use]
     pub fn shut_out(&self) -> Option<ShutOut> {
-        let view = self.coordinator.view();
+        let view = self.coordinator.view().unlent();
         let by_homes = || {
             let is_home = view.homes_held(self.self_id.tag()) > 0;
             let has_copies = is_home || view.members().iter().any(|member| member.reachable);
@@ -364,7 +364,7 @@ impl NodeStatus {
         if self.is_forming() {
             return Err(NotReady::Forming);
         }
-        let view = self.coordinator.view();
+        let view = self.coordinator.view().unlent();
         let quorum = self.coordinator.node().quorum;
         let need = usize::from(view.needed(quorum.r().max(quorum.w())));
         let members = view.members().iter();
@@ -377,7 +377,7 @@ impl NodeStatus {
             let partitions = view.params().partitions.count();
             return Err(NotReady::NoQuorum { short, partitions });
         }
-        if view.homes_held(self.self_id.tag()) > 0 && self.coordinator.node().is_barred() {
+        if view.homes_held(self.self_id.tag()) > 0 && self.coordinator.node().is_cut_off() {
             return Err(NotReady::CutOff);
         }
         if reachable == need && self.is_joining(&view) {

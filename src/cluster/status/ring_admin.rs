@@ -34,7 +34,7 @@ impl RingAdmin<'_> {
     {
         Box::pin(async move {
             let own = self.0.self_id.clone();
-            let view = self.0.coordinator.view();
+            let view = self.0.coordinator.view().unlent();
             if self.0.membership.attachment().is_some() {
                 return self.change_as_proxy(request).await;
             }
@@ -95,7 +95,7 @@ impl RingAdmin<'_> {
             let node = self.0.coordinator.node();
             let request = encode_named(&RingRequest::Remove(name.to_owned()));
             let request = ProxyRequest::Change(request.into());
-            for member in self.0.coordinator.view().members() {
+            for member in self.0.coordinator.view().unlent().members() {
                 if member.reachable && member.tag != node.self_tag {
                     drop(request.send::<Option<String>>(node, member.tag, BRIEFING_MAX));
                 }
@@ -143,7 +143,7 @@ impl RingAdmin<'_> {
     #[must_use]
     pub fn ring_loss(self, names: &[String]) -> RingLoss {
         let w = self.0.coordinator.node().quorum.w();
-        RingLoss::of(&self.0.coordinator.view(), w, names)
+        RingLoss::of(&self.0.coordinator.view().unlent(), w, names)
     }
 
     /// What a change of the ring would move.
@@ -158,7 +158,7 @@ impl RingAdmin<'_> {
         Self: 'f,
     {
         Box::pin(async move {
-            let view = self.0.coordinator.view();
+            let view = self.0.coordinator.view().unlent();
             let known = self.0.membership.candidates();
             let proxies = self.0.all_proxies().await;
             let is_proxy = |name: &str| {
@@ -204,7 +204,7 @@ impl RingAdmin<'_> {
     /// Why the ring does not change although it should; `None`: nothing holds it up.
     #[must_use]
     pub fn stuck_change(self) -> Option<StuckRing> {
-        let view = self.0.coordinator.view();
+        let view = self.0.coordinator.view().unlent();
         let desk = RingDesk {
             own: &self.0.self_id,
             quorum: self.0.coordinator.node().quorum,

@@ -1,5 +1,6 @@
 //! The ring as a node sees it, for `quorate ring status` and the ring page.
 
+use super::loan_report::LoanReport;
 use super::{NodeStatus, OlderProtocol};
 use crate::change::outcome::EndedChange;
 use crate::change::outlook::waiting_joins;
@@ -51,6 +52,9 @@ pub struct RingStatus {
     /// Whether `on_loss = "continue"` is in effect.
     #[serde(default)]
     pub continues: bool,
+    /// The partitions that stand-ins keep; `null` if there are none.
+    #[serde(default)]
+    pub loan: Option<LoanReport>,
     /// Nodes of the cluster that are kept out of the ring.
     #[serde(default)]
     pub refused: Vec<RefusedRow>,
@@ -278,6 +282,7 @@ impl RingStatus {
             nodes: nodes.collect(),
             ready: status.readiness().is_ok(),
             continues: view.continues(),
+            loan: LoanReport::of(&view),
             refused: refused(status),
             waiting: waiting_to_join(status, &view),
             older: OlderProtocol::all(status, proxies, &[]),

@@ -36,6 +36,7 @@
 
 pub mod buckets;
 mod known;
+pub mod loans;
 mod proven;
 pub mod received_pages;
 pub mod record_pages;
@@ -336,14 +337,14 @@ impl SyncTask {
                 .await
                 .is_ok_and(|changed| changed.is_ok())
             {
-                let view = Arc::clone(&view.borrow_and_update());
+                let view = view.borrow_and_update().unlent();
                 // Each peer that connects changes the view too, while the clients of a take-over wait.
                 if std::mem::replace(&mut ring, view.version()) != ring {
                     self.follow(&view, &mut progress);
                 }
             }
             loop {
-                let view = Arc::clone(&self.node.view.borrow_and_update());
+                let view = self.node.view.borrow_and_update().unlent();
                 self.follow(&view, &mut progress);
                 let before = progress.homes.len();
                 if before > 0 && !self.waits_for_room() {

@@ -25,8 +25,9 @@ use zstd::bulk::Compressor;
 use super::buckets::Buckets;
 use crate::image::{CopyStanding, Restart};
 use quorate_core::model::{Digest, PartitionId, Version, lock};
+use quorate_core::ring::epoch_of;
 use quorate_core::wire::call::{self, ScanReply};
-use quorate_core::wire::{Answer, FrameReader, PageCheck, WireRecord, encode};
+use quorate_core::wire::{Answer, FrameReader, KEEPERS_COPY, PageCheck, WireRecord, encode};
 use quorate_env::give_way;
 use quorate_node::replica::Replica;
 use quorate_store::{KeyList, ScanSlice, Store};
@@ -198,6 +199,8 @@ pub struct RecordPages {
 pub struct PageReader {
     /// Locked while pages are read, so that no list replaces a newer one. Requests never wait for it.
     unfinished: Mutex<Listings>,
+    /// The same for those who ask this node as a keeper.
+    unfinished_loans: Mutex<Listings>,
     /// Where sealed partitions are read.
     pub restart: OnceLock<Arc<Restart>>,
 }
@@ -291,7 +294,12 @@ impl PageReader {
         compared: &Comparisons,
         ring: u64,
     ) -> RecordPages {
-        let unfinished = &mut *lock(&self.unfinished);
+        let is_of_loan = epoch_of(ring).is_some_and(|epoch| epoch & KEEPERS_COPY != 0);
+        let unfinished = &mut *lock(if is_of_loan {
+            &self.unfinished_loans
+        } else {
+            &self.unfinished
+        });
         let mut read = RecordPages {
             pages: Vec::new(),
             is_complete: true,
@@ -305,8 +313,10 @@ impl PageReader {
         let parts = groups.flat_map(|of_group| of_group.chunks(SLICES_MAX));
         for some in parts.take(listings_max as usize) {
             // Before the lists, so that a partition which is restored meanwhile does not seem lost.
-            let sealed =
-                Vec::from_iter(some.iter().map(|slice| replica.seals.has(slice.partition)));
+            let sealed = Vec::from_iter(
+                some.iter()
+                    .map(|slice| !is_of_loan && replica.seals.has(slice.partition)),
+            );
             for ((&slice, is_sealed), listing) in some
                 .iter()
                 .zip(sealed)

@@ -56,7 +56,11 @@ impl Restorer {
             if self.replica.seals.count() > 0 {
                 self.restore_all().await;
             }
-            while self.aside(Self::release_unneeded).await == Some(false) {
+            while self
+                .aside(|this| this.restore_loans() && this.release_unneeded())
+                .await
+                == Some(false)
+            {
                 sleep(RELEASE_INTERVAL).await;
             }
         })
@@ -72,9 +76,10 @@ impl Restorer {
         let mut leaving = Leaving::default();
         let mut has_warned = false;
         loop {
-            let view = Arc::clone(&views.borrow_and_update());
+            let view = views.borrow_and_update().unlent();
             let lost = leaving.lost(&view, self.node.self_tag, clock.monotonic());
             Box::pin(self.consult_members(&view, &lost)).await;
+            self.aside(Self::restore_loans).await;
             let has_resumed = self.restart.has_resumed();
             let all = view.params().partitions.all();
             let left = all
@@ -110,7 +115,7 @@ impl Restorer {
             }
             drop(timeout(backoff.take(), views.changed()).await);
         }
-        let view = Arc::clone(&views.borrow());
+        let view = views.borrow().unlent();
         if view
             .params()
             .partitions
@@ -356,14 +361,7 @@ impl Restorer {
         let replica = &self.replica;
         let wall = self.node.env.clock.wall();
         let merged = copy.merged(self.restart.exemptions(copy.partition));
-        let storing = Storing {
-            replica: Arc::clone(replica),
-            hasher: self.node.hasher,
-            partitions: self.restart.view.params().partitions,
-            clock: replica.clock.read(wall),
-            is_complete: true,
-            wall,
-        };
+        let storing = self.storing();
         let has_all = replica
             .clock
             .admit(Stamp::fresh(copy.floor()), wall)
@@ -384,9 +382,22 @@ impl Restorer {
         has_all
     }
 
+    /// What stores whole copies now.
+    pub(super) fn storing(&self) -> Storing {
+        let wall = self.node.env.clock.wall();
+        Storing {
+            replica: Arc::clone(&self.replica),
+            hasher: self.node.hasher,
+            partitions: self.restart.view.params().partitions,
+            clock: self.replica.clock.read(wall),
+            is_complete: true,
+            wall,
+        }
+    }
+
     /// Frees what the sync has no more use for. Returns whether that is everything.
     fn release_unneeded(&self) -> bool {
-        let view = Arc::clone(&self.node.view.borrow());
+        let view = self.node.view.borrow().unlent();
         for partition in self
             .restart
             .left()

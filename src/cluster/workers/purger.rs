@@ -166,7 +166,7 @@ impl Purger {
         let homes = view.homes(partition);
         // A ring that is decided may have fewer nodes than n.
         let has_all_homes = view.epoch().is_some() || homes.len() == usize::from(view.params().n);
-        if !has_all_homes || view.phase() != Phase::Stable {
+        if !has_all_homes || view.phase() != Phase::Stable || !view.loans().is_empty() {
             return None;
         }
         let members = homes.iter().copied().chain(view.stand_ins(partition));

@@ -83,7 +83,7 @@ pub fn guard_expiries(
     })
 }
 
-/// Whether the ring has stand-ins, and a member is out of reach.
+/// Whether the ring has stand-ins, and a member is out of reach or partitions are lent.
 fn may_miss_stand_in(view: &View) -> bool {
     let partition = view.params().partitions.of(0);
     let mut members = view
@@ -91,7 +91,9 @@ fn may_miss_stand_in(view: &View) -> bool {
         .iter()
         .copied()
         .chain(view.stand_ins(partition));
-    view.stand_ins(partition).next().is_some() && members.any(|member| !view.is_reachable(member))
+    !view.loans().is_empty()
+        || (view.stand_ins(partition).next().is_some()
+            && members.any(|member| !view.is_reachable(member)))
 }
 
 /// The last epoch whose writes have had time to reach all replicas.

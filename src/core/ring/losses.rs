@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::Loans;
 use crate::model::{HlcTime, PartitionId};
 
-/// What a ring remembers that has `on_loss = "continue"`, or has emptied partitions.
+/// What a ring remembers that has `on_loss = "continue"`, may lend partitions, or has emptied some.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Losses {
     /// Nobody serves in this epoch.
@@ -17,6 +18,9 @@ pub struct Losses {
     pub reopened_in: u64,
     /// The partitions that were given up, by epoch. Each partition is in at most one entry.
     pub emptied: Vec<Emptied>,
+    /// `Some` in a ring that lends the partitions whose homes are away. 0.4.0 cannot read such an epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loans: Option<Loans>,
 }
 
 /// Partitions that were given up together.
@@ -47,7 +51,7 @@ pub enum LossState {
 impl Losses {
     /// Whether the ring has `on_loss = "continue"`. Any other one empties partitions without being closed and reopened.
     pub(super) const fn continues(&self) -> bool {
-        self.emptied.is_empty() || self.reopened_in > 0
+        self.loans.is_none() && (self.emptied.is_empty() || self.reopened_in > 0)
     }
     /// Records that the ring has reopened after the closed epoch `closed_in`, and which partitions it has emptied.
     pub(super) fn reopened(mut self, closed_in: u64, emptied: Emptied) -> Self {

@@ -3,6 +3,7 @@
 //! This module does not use time or sockets, and does not detect failures.
 
 mod content;
+mod loans;
 mod losses;
 mod partitions;
 mod placement;
@@ -10,6 +11,7 @@ mod record;
 mod table;
 mod view;
 
+pub use loans::{Loan, LoanStage, Loans};
 pub use losses::{Emptied, LossState, Losses};
 pub use partitions::{Partitions, RingError};
 pub use placement::{Candidate, Placement};

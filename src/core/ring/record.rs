@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::content::{bytes_hash, content_hash, packed};
+use super::loans::{Loan, Loans};
 use super::losses::{Emptied, LossState, Losses};
 use super::{MemberState, Phase, Role, Share};
 use crate::model::{HlcTime, NodeId, NodeTag, PartitionId};
@@ -62,7 +63,7 @@ pub struct RingRecord {
     /// Earlier epochs in which the ring did not change, the latest first. A node that has missed some finds in them which
     /// partitions it was not a home of all the time.
     pub past: Vec<(u64, Vec<RingMember>)>,
-    /// `None`: the ring waits for lost members, and has emptied no partition.
+    /// `None`: the ring waits for lost members, lends nothing, and has emptied no partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub losses: Option<Losses>,
 }
@@ -156,7 +157,14 @@ impl RingRecord {
     pub fn without(&self, lost: &[NodeId], ahead: u64) -> Self {
         let mut members = unchanged(&self.members);
         members.retain(|member| !lost.contains(&member.id));
-        let next = self.next(Phase::Stable, members);
+        let mut next = self.next(Phase::Stable, members);
+        if let Some(loans) = next
+            .losses
+            .as_mut()
+            .and_then(|losses| losses.loans.as_mut())
+        {
+            loans.retain_keepers(|keeper| lost.iter().all(|id| id.tag() != keeper));
+        }
         Self {
             epoch: next.epoch.saturating_add(ahead),
             ..next
@@ -180,6 +188,36 @@ impl RingRecord {
             losses: continues.then(Losses::default),
             ..self.next(self.phase, self.members.clone())
         }
+    }
+
+    /// The loans of the ring. `None`: it makes none, and its members need no permits for that.
+    #[must_use]
+    pub fn loans(&self) -> Option<&Loans> {
+        self.losses.as_ref()?.loans.as_ref()
+    }
+
+    /// The loans that have not ended.
+    #[must_use]
+    pub fn open_loans(&self) -> &[Loan] {
+        self.loans().map_or(&[], |loans| &loans.open)
+    }
+
+    /// This epoch with other loans. The ring must wait for lost members.
+    #[must_use]
+    pub fn with_loans(mut self, mut loans: Option<Loans>) -> Self {
+        loans.iter_mut().for_each(Loans::tidy);
+        let losses = Losses {
+            loans,
+            ..self.losses.unwrap_or_default()
+        };
+        self.losses = Some(losses).filter(|losses| *losses != Losses::default());
+        self
+    }
+
+    /// The next epoch, with the same members and in the same phase.
+    #[must_use]
+    pub fn again(&self) -> Self {
+        self.next(self.phase, self.members.clone())
     }
 
     /// The next epoch, in which nobody serves.
@@ -348,15 +386,17 @@ impl RingRecord {
     #[must_use]
     pub fn voters(&self) -> Vec<(NodeTag, u64)> {
         let members = self.members.iter();
-        let voters = members
-            .filter(|member| member.role == Role::Member && member.state != MemberState::Joining);
-        let mut voters: Vec<_> = voters
-            .map(|member| (member.id.tag(), member.disk))
-            .collect();
+        let mut voters =
+            Vec::from_iter(members.filter(|member| {
+                member.role == Role::Member && member.state != MemberState::Joining
+            }));
         // By the hash of their names, so that they are in different zones more often than not.
-        voters.sort_unstable();
+        voters.sort_by_cached_key(|member| member.id.tag());
+        if self.loans().is_some() {
+            spread(&mut voters);
+        }
         voters.truncate(VOTERS_MAX);
-        voters
+        Vec::from_iter(voters.iter().map(|member| (member.id.tag(), member.disk)))
     }
 
     /// A hash of what decides the homes and the voters. It tells two values of one epoch apart, and is the same in all versions.
@@ -427,6 +467,27 @@ pub fn free_place(mut place: NodeTag, taken: &[NodeTag]) -> NodeTag {
         place.0 = place.0.wrapping_add(1);
     }
     place
+}
+
+/// Takes voters from each zone in turn, because no home serves without most of them. Among three zones or more, most
+/// voters are outside any one.
+fn spread(voters: &mut Vec<&RingMember>) {
+    let mut taken = BTreeMap::<&str, usize>::new();
+    let mut turns = Vec::from_iter(voters.drain(..).map(|member| {
+        let turn = taken.entry(&member.zone).or_default();
+        *turn += 1;
+        (*turn, member)
+    }));
+    turns.sort_by_key(|(turn, _)| *turn);
+    turns.truncate(VOTERS_MAX);
+    while taken.len() >= 3
+        && turns
+            .last()
+            .is_some_and(|(turn, _)| 2 * turn >= turns.len())
+    {
+        turns.pop();
+    }
+    voters.extend(turns.into_iter().map(|(_, member)| member));
 }
 
 /// Orders names by the number at their end: `app-2` comes before `app-10`.
@@ -680,5 +741,22 @@ mod tests {
         let mut impossible = RingRecord::first(7, vec![member("a")]);
         impossible.epoch = u64::MAX;
         assert_eq!(RingRecord::from_bytes(&impossible.to_bytes()), None);
+    }
+
+    #[test]
+    fn in_a_ring_that_lends_no_zone_of_three_has_most_voters() {
+        for zones in ["aabbc", "aaabc", "aaaabbc", "aaaabbbbcccc", "aaaaaaaabbcd"] {
+            let members = zones.chars().enumerate().map(|(number, zone)| RingMember {
+                zone: zone.to_string(),
+                ..member(&format!("n{number}"))
+            });
+            let record = RingRecord::first(1, members.collect()).with_loans(Some(Loans::default()));
+            let voters = record.voters();
+            for lost in ["a", "b", "c"] {
+                let left = record.members.iter().filter(|member| member.zone != lost);
+                let left = left.filter(|member| voters.contains(&(member.id.tag(), 1)));
+                assert!(2 * left.count() > voters.len(), "{zones} without {lost}");
+            }
+        }
     }
 }

@@ -194,6 +194,12 @@ pub enum Refusal {
     #[error("the home needs the source of the script")]
     #[serde(rename = "NS")]
     NoScript,
+    /// The replica is a keeper, and has no record of a kept key from the time of its loan.
+    #[error(
+        "the key is unknown: most of its home nodes are away, and it has not been set since; see `quorate ring status`"
+    )]
+    #[serde(rename = "U")]
+    Unknown,
 }
 
 impl Refusal {
@@ -207,6 +213,7 @@ impl Refusal {
                 | Self::OutOfMemory
                 | Self::ExceedsMemory
                 | Self::EarlierVersion
+                | Self::Unknown
         )
     }
 }

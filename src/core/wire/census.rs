@@ -1,5 +1,7 @@
 //! What a node reports when its ring may have to give something up, or when another member wants to stop.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use crate::model::{NodeTag, PartitionId};
@@ -24,6 +26,43 @@ pub struct NodeCensus {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_proven: bool,
 }
+
+/// What a member reports before a loan begins or moves on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoanCensus {
+    /// The epoch that the member acts by.
+    pub epoch: u64,
+    /// The number of its data directory.
+    pub disk: u64,
+    /// See [`NodeCensus::permits`].
+    pub permits: Option<Vec<NodeTag>>,
+    /// What it has of each partition of which it is a keeper.
+    pub keeping: BTreeMap<PartitionId, Keeping>,
+    /// The lent partitions of which it is a complete home.
+    pub ready: BTreeSet<PartitionId>,
+    /// The returning partitions that it has also copied from their keepers.
+    pub copied: BTreeSet<PartitionId>,
+}
+
+/// What a keeper has of the records of a loan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Keeping {
+    /// The keeper has restarted, and has not read its disk yet.
+    #[serde(rename = "l")]
+    Loading,
+    /// The keeper has restarted without them.
+    #[serde(rename = "n")]
+    Nothing,
+    /// The keeper has what it had saved before its restart.
+    #[serde(rename = "s")]
+    Saved,
+    /// The keeper has all that it has acknowledged.
+    #[serde(rename = "c")]
+    Complete,
+}
+
+/// Added to the epoch in a request for pages: the source is asked as a keeper, not as a home.
+pub const KEEPERS_COPY: u64 = 1 << 62;
 
 /// Whether a member means to go on. It follows the [`NodeCensus`] in the reply to
 /// [`Operation::StopCensus`](super::Operation::StopCensus).

@@ -125,7 +125,9 @@ impl<'a> Operation<'a> {
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) | Self::Settled(_) | Self::EndTerm(_) => keyless(open | C::ALONE),
             Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),
-            Self::Census | Self::StopCensus | Self::LogCensus => keyless(C::ALONE),
+            Self::Census | Self::StopCensus | Self::LogCensus | Self::LoanCensus => {
+                keyless(C::ALONE)
+            }
             Self::Proxy(_) | Self::Gather(_) | Self::Run(_) => keyless(C::ALONE),
             Self::AwaitRecalls(_) | Self::AwaitCopies(_) | Self::Message(_) => keyless(open),
             Self::Compare(_) | Self::Symbols(_) | Self::States(_) => keyless(C::NEEDS_ROOM),

@@ -33,7 +33,7 @@ mod watch;
 
 pub use answer::{Answer, FinalAnswer, Refusal};
 pub use call::FinalRead;
-pub use census::{NodeCensus, StopIntent};
+pub use census::{KEEPERS_COPY, Keeping, LoanCensus, NodeCensus, StopIntent};
 pub use class::{OperationClass, OperationRole};
 pub use client::{LogPosition, WireRelay};
 pub use comparison::WireComparison;
@@ -108,7 +108,7 @@ pub const fn frame_bytes_max(value_bytes_max: usize) -> usize {
 
 crate::decodable! {
     RequestHeader<'a>, ResponseHeader<'a>, Operation<'a>, Answer<'a>, WireRecord<'a>, (&'a Bytes, WireRecord<'a>), StateWanted<'a>,
-    LeaseRequest, Renewed, StandingRenewed, WatchRequest, WatchReply, KeysRequest, ListedKeys, NodeCensus, (NodeCensus, StopIntent);
+    LeaseRequest, Renewed, StandingRenewed, WatchRequest, WatchReply, KeysRequest, ListedKeys, LoanCensus, NodeCensus, (NodeCensus, StopIntent);
     &'a Bytes, u32, SettledNotice
 }
 

@@ -101,6 +101,7 @@ operations! {
         "K" Census,
         "Ks" StopCensus,
         "Kl" LogCensus,
+        "Ko" LoanCensus,
         "Km" Moment(call::Moment<'a>),
         "G" Lease(call::Lease<'a>),
         "H" AwaitRecalls(call::AwaitRecalls<'a>),

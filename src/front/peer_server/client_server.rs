@@ -158,6 +158,7 @@ impl Parts {
             version: view.version(),
             phase: view.phase(),
             loss_state: view.loss_state(),
+            loans: view.loans().to_vec(),
             members: view.members().to_vec(),
             hints: owed.pairs().collect(),
 

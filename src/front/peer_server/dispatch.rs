@@ -5,7 +5,7 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::finals::FinalAnswers;
 use super::{PeerServer, Requester};
-use quorate_cluster::epoch::permits::{own_census, own_stop_census};
+use quorate_cluster::epoch::permits::{own_census, own_loan_census, own_stop_census};
 use quorate_core::model::NodeTag;
 use quorate_core::on_replica;
 use quorate_core::wire::call::{self, Call};
@@ -167,6 +167,7 @@ impl PeerServer {
             Operation::Census => self.census(own_census, out),
             Operation::StopCensus => self.census(own_stop_census, out),
             Operation::LogCensus => self.log_census(out),
+            Operation::LoanCensus => self.census(own_loan_census, out),
             Operation::Moment(call) => {
                 incoming.if_alone(|header| self.moment(call.request, header))
             }
@@ -195,9 +196,8 @@ impl PeerServer {
             }
 
             // Databases
-            Operation::List(_) | Operation::Count(_) if service.is_barred() => {
-                Served::Refused(Refusal::Busy)
-            }
+            Operation::List(_) if service.is_barred() => Served::Refused(Refusal::Busy),
+            Operation::Count(_) if service.withholds_counts() => Served::Refused(Refusal::Busy),
             Operation::List(call) => incoming.if_alone(|header| self.list(call.request, header)),
             Operation::Count(call) => incoming.if_alone(|header| self.count(call.database, header)),
             Operation::Hold(call) => self.hold(call, context.now.wall, out),

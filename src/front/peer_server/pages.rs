@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use quorate_cluster::sync::buckets::Buckets;
 use quorate_cluster::sync::record_pages::{Comparisons, RecordPages};
-use quorate_core::wire::{FrameError, Operation, ResponseHeader, call};
+use quorate_core::wire::{FrameError, KEEPERS_COPY, Operation, ResponseHeader, call};
 use quorate_net::LateResponse;
 use quorate_store::ScanSlice;
 
@@ -57,7 +57,8 @@ impl PeerServer {
             let clock = Arc::clone(&service.clock);
             let begun = clock.monotonic();
             let read = move || {
-                let is_same_ring = ring == service.view.borrow().version();
+                let own = service.view.borrow().version();
+                let is_same_ring = ring == own || ring == own | KEEPERS_COPY;
                 is_same_ring
                     .then(|| reader.read_differing(&service.replica, &wanted, &compared, ring))
             };

@@ -95,11 +95,12 @@ impl PeerServer {
         incoming: &Incoming<'_>,
     ) -> Result<call::Confirmed, Refusal> {
         let keeper = self.directory.keeper().ok_or(Refusal::Busy)?;
+        let now = incoming.context.now;
         let is_confirmed = keeper.confirm(
             incoming.from,
-            call.epoch,
-            call.disk,
-            incoming.context.now.monotonic,
+            call,
+            now.monotonic,
+            self.service.replica.clock.read(now.wall),
         );
         is_confirmed
             .then_some(call::Confirmed)

@@ -47,7 +47,7 @@ async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> 
         }
         SurveyTopic::NamedClients => encode(&source()?.named_clients(), &mut out),
         SurveyTopic::Keyspace | SurveyTopic::KeySums | SurveyTopic::Largest
-            if service.is_barred() =>
+            if service.withholds_counts() =>
         {
             return None;
         }

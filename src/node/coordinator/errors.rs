@@ -29,6 +29,11 @@ pub fn error_text(error: RequestError) -> String {
         RequestError::Update(UpdateError::Refused(Refusal::TooBig | Refusal::ExceedsMemory)) => {
             format!("TOOBIG {error}")
         }
+        RequestError::Read(quorum) | RequestError::Update(UpdateError::NotApplied(quorum))
+            if quorum.refusal == Some(Refusal::Unknown) =>
+        {
+            format!("NOQUORUM {}; nothing was changed", Refusal::Unknown)
+        }
         RequestError::Update(UpdateError::Refused(Refusal::OutOfMemory)) => {
             OUT_OF_MEMORY.to_owned()
         }
@@ -45,7 +50,8 @@ pub fn error_text(error: RequestError) -> String {
         RequestError::Write(quorum) if quorum.refusal == Some(Refusal::OutOfMemory) => {
             format!("{OUT_OF_MEMORY} Not all home nodes are full: {error}")
         }
-        RequestError::Update(
+        RequestError::DeletedUnknown
+        | RequestError::Update(
             UpdateError::Uncertain | UpdateError::AnswerLost | UpdateError::Raced,
         ) => {
             format!("UNCERTAIN {error}")

@@ -216,6 +216,11 @@ pub enum RequestError {
     /// A concurrent update prevented the read, which is then retried in another way.
     #[error("too few home nodes agreed on the key while it was being written")]
     Contended,
+    /// A key was deleted whose value only absent homes know.
+    #[error(
+        "the key is deleted, but whether it existed is unknown: most of its home nodes are away; see `quorate ring status`"
+    )]
+    DeletedUnknown,
     /// Too many requests are waiting already, or too many bytes of large ones.
     #[error("too many requests are waiting; nothing was changed")]
     Overloaded,

@@ -29,6 +29,8 @@ pub(super) struct Slot {
     pub(super) first_try: FirstTry,
     /// Whether the request is a write whose quorum has needed stand-ins.
     pub(super) was_sloppy: bool,
+    /// Whether the request is a write that has found its key unknown, and then went on without the old value.
+    pub(super) was_unknown: bool,
     /// Whether homes have seen the request, so that recalls of leases on its key may be open.
     pub(super) has_reached_homes: bool,
     /// Whether the request is a read that the final answer of one home may complete.
@@ -91,6 +93,7 @@ impl Slot {
             large_bytes: None,
             first_try: FirstTry::Skipped,
             was_sloppy: false,
+            was_unknown: false,
             has_reached_homes: false,
             may_be_final: false,
             written: None,
@@ -101,7 +104,14 @@ impl Slot {
 
     /// Gives the request its outcome.
     pub(super) fn fill(&mut self, outcome: Outcome) {
-        self.outcome = Some(outcome);
+        let is_unanswerable = self.was_unknown
+            && matches!(self.request.action, super::Action::Delete)
+            && !matches!(outcome, Outcome::Failed(_));
+        self.outcome = Some(if is_unanswerable {
+            Outcome::Failed(RequestError::DeletedUnknown)
+        } else {
+            outcome
+        });
         self.next = Next::Done;
     }
 

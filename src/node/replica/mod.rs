@@ -4,6 +4,7 @@ mod backlog;
 mod flushes;
 pub(crate) mod holds;
 mod late_writes;
+mod lending;
 pub(crate) mod merge;
 mod permit;
 mod reserve;
@@ -27,8 +28,9 @@ use tokio::time::Instant;
 
 use self::holds::Holds;
 use self::late_writes::LateWrites;
+pub use self::lending::{Lending, Lent};
 pub use self::merge::Merging;
-pub use self::permit::RingPermit;
+pub use self::permit::{PermitUse, RingPermit};
 pub(crate) use self::room::Followed;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns};
@@ -69,6 +71,8 @@ pub struct Replica {
     pub flushes: Arc<KnownFlushes>,
     /// Says whether this node may answer for keys.
     pub permit: RingPermit,
+    /// The partitions that are lent.
+    pub lending: Lending,
     /// Whether this node takes what is left of a partition that most homes have lost, instead of having it emptied.
     pub takes_last_copies: AtomicBool,
     /// What waits in an image.
@@ -150,6 +154,7 @@ impl Replica {
             sync_state,
             room: Room::default(),
             permit: RingPermit::default(),
+            lending: Lending::default(),
             takes_last_copies: AtomicBool::new(true),
             late_writes: LateWrites::default(),
             waits_for_room: AtomicBool::new(false),
@@ -183,7 +188,7 @@ impl Replica {
         now: Instant,
         look: impl FnOnce(Option<Summary>, &dyn Fn() -> Option<Bytes>) -> Option<T>,
     ) -> Option<T> {
-        if !self.is_complete(key.partition) || self.holds.contains(key.bytes, now) {
+        if !self.has_whole(key.partition) || self.holds.contains(key.bytes, now) {
             return None;
         }
         self.store.hold_still(key, look)
@@ -463,6 +468,14 @@ impl Replica {
         } = voting.now;
         if !self.votes(key.partition, voting) {
             return Err(Refusal::NoVote);
+        }
+        if self.is_unknown(key) {
+            // For 0.4.0, which cannot read the other refusal; goes in 0.6.0.
+            return Err(if self.versions.has_older_callers() {
+                Refusal::NoVote
+            } else {
+                Refusal::Unknown
+            });
         }
         self.clock.admit(Stamp::fresh(ballot), wall)?;
         if self.is_held(key, ballot, now) {

@@ -8,10 +8,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::Replica;
+use super::{Lent, Replica};
 
 use quorate_core::model::{Millis, NodeTag, PartitionId, Version, lock};
-use quorate_core::ring::{Emptied, Partitions};
+use quorate_core::ring::{Emptied, Partitions, epoch_of};
+use quorate_core::wire::KEEPERS_COPY;
 use quorate_env::Now;
 use quorate_store::Store;
 
@@ -109,16 +110,21 @@ impl Replica {
     pub fn set_complete(&self, partition: PartitionId, is_complete: bool, wall: Millis) {
         if let Some(flag) = self.sync_state.of(partition) {
             if is_complete {
-                let floor = Version {
-                    hlc: self.clock.read(wall),
-                    node: NodeTag(u64::MAX),
-                };
-                self.store.raise_floor(partition, floor);
+                self.void_promises(partition, wall);
                 self.store.unsaved.on_complete(partition);
             }
             flag.store(is_complete, Ordering::Release);
             self.set_no_source(partition);
         }
+    }
+
+    /// Accepts no earlier ballot in a partition that was copied: promises and lineages do not travel.
+    pub fn void_promises(&self, partition: PartitionId, wall: Millis) {
+        let floor = Version {
+            hlc: self.clock.read(wall),
+            node: NodeTag(u64::MAX),
+        };
+        self.store.raise_floor(partition, floor);
     }
 
     /// This node is not a home of a partition in the ring of this version. `stays`: the previous
@@ -153,6 +159,9 @@ impl Replica {
     /// writes that it has never seen.
     #[must_use]
     pub fn is_source(&self, partition: PartitionId, ring: u64) -> bool {
+        if epoch_of(ring).is_some_and(|epoch| epoch & KEEPERS_COPY != 0) {
+            return self.lending.of(partition).is_some_and(Lent::is_source);
+        }
         let former_in = self.sync_state.former_in.get(usize::from(partition.0));
         let former_in = former_in.map_or_default(|ring| ring.load(Ordering::Acquire));
         self.is_complete(partition) || (former_in != 0 && former_in == ring)
@@ -186,6 +195,7 @@ impl Replica {
         if let Some(mut begun) = self.sync_state.begun(partition) {
             *begun += 1;
             self.seals.set(partition, false);
+            self.lending.on_lost(partition);
             lock(&self.sync_state.fresh).remove(&partition);
             self.set_complete(partition, false, Millis(0));
         }
@@ -310,7 +320,7 @@ impl Replica {
     /// promises that it has forgotten have given up.
     #[must_use]
     pub fn votes(&self, partition: PartitionId, voting: Voting) -> bool {
-        let has_state = voting.is_other || self.is_complete(partition);
+        let has_state = voting.is_other || self.serves(partition);
         has_state && self.has_waited(voting.now.monotonic)
     }
 

@@ -346,7 +346,7 @@ impl Databases {
         });
         let mut of_nodes = BTreeMap::<_, BTreeMap<_, _>>::new();
         if let Some(replica) = self.node.replica()
-            && !self.node.is_barred()
+            && !self.node.withholds_counts()
         {
             let own = replica.count_live(database, wall).await;
             let own = own.ok_or(HIDDEN)?.into_iter();

@@ -219,7 +219,7 @@ impl RingSurvey<'_> {
             ..RingKeys::default()
         };
         let mut replies = self.survey::<(u64, Vec<(PartitionKeys, u32)>)>(SurveyTopic::KeySums);
-        let replica = node.replica().filter(|_| !node.is_barred());
+        let replica = node.replica().filter(|_| !node.withholds_counts());
         let mut sums =
             replica.map_or_default(|replica| replica.key_sums(own, &view, node.self_tag));
         loop {
@@ -250,7 +250,7 @@ impl RingSurvey<'_> {
             flushes: self.own_flushes(),
             ..RingKeys::default()
         };
-        if let Some(replica) = node.replica().filter(|_| !node.is_barred()) {
+        if let Some(replica) = node.replica().filter(|_| !node.withholds_counts()) {
             replica
                 .complete_keys(own, &view, node.self_tag)
                 .for_each(|counted| keys.add(counted, 1));

@@ -4,11 +4,13 @@
 use bytes::Bytes;
 
 use super::{Caller, CallerRing, ReplicaService, accept_answer, record_reply};
+use crate::replica::Lent;
 use quorate_command::Effort;
 use quorate_core::model::{
     Body, HashedKey, Kind, LargeCollection, Millis, OwnPromise, OwnedKey, Record, RecordRef, Stamp,
     StoredCollection, patched,
 };
+use quorate_core::ring::LoanStage;
 use quorate_core::wire::differences::Differences;
 use quorate_core::wire::{Answer, FrameReader, Operation, Refusal, WireProposal, call, encode};
 use quorate_env::Now;
@@ -177,7 +179,7 @@ impl ReplicaService {
         let LargeOperation::Read(key) = operation else {
             return None;
         };
-        let is_complete = self.replica.is_complete(key.hashed().partition);
+        let is_complete = self.is_complete_for(key.hashed());
         self.replica
             .summary(key.hashed())
             .filter(|held| held.kind != Kind::String)?;
@@ -199,7 +201,7 @@ impl ReplicaService {
                 reply(queried.reply().into(), queried.is_complete)
             }
             LargeOperation::Read(key) | LargeOperation::Query(key, _) => {
-                let is_complete = self.replica.is_complete(key.hashed().partition);
+                let is_complete = self.is_complete_for(key.hashed());
                 self.replica.read_with_floor(key.hashed(), |record, floor| {
                     reply(record_reply(record, floor).into(), is_complete)
                 })
@@ -247,7 +249,12 @@ impl ReplicaService {
     /// Whether a key has other homes than in this ring. It is checked after a value was copied, because a new home may have
     /// synced from this node meanwhile.
     fn has_moved(&self, key: HashedKey<'_>, ring: Option<u64>) -> bool {
-        ring.is_some_and(|ring| !self.view.borrow().accepts_writes_of(ring, key.partition))
+        let is_closed = |lent: Lent| lent.stage != LoanStage::Lent;
+        self.replica
+            .lending
+            .of(key.partition)
+            .is_some_and(is_closed)
+            || ring.is_some_and(|ring| !self.view.borrow().accepts_writes_of(ring, key.partition))
     }
 
     fn accept_change(
@@ -317,7 +324,7 @@ impl ReplicaService {
         Caller { wall, is_own }: Caller,
     ) -> Result<Accepted, Refusal> {
         let monotonic = self.clock.monotonic();
-        let voting = self.voting(key, ring, Now { wall, monotonic })?;
+        let voting = self.voting(key, proposal.record.version, ring, Now { wall, monotonic })?;
         self.check(proposal.record.version, is_own)?;
         if entries.bytes() > self.replica.collections.record_bytes + entries.kind.added_bytes() {
             return Err(Refusal::TooBig);
@@ -338,7 +345,12 @@ impl ReplicaService {
         let ready = ReadyRecord::of_shared(key.bytes, &accepting.record, give_way);
         // Checked after the value was copied, because the ring may have changed meanwhile.
         let monotonic = self.clock.monotonic();
-        let voting = self.voting(key, accepting.ring, Now { wall, monotonic })?;
+        let voting = self.voting(
+            key,
+            accepting.record.version,
+            accepting.ring,
+            Now { wall, monotonic },
+        )?;
         self.check(accepting.record.version, is_own)?;
         self.replica
             .accept_ready(key, proposal, Some(ready), voting)

@@ -67,7 +67,7 @@ impl ReplicaService {
                 }
                 is_complete &= of_group
                     .iter()
-                    .all(|partition| self.replica.is_complete(*partition));
+                    .all(|partition| self.replica.has_whole(*partition));
                 search.add_group(&self.replica.store, of_group, self.partitions.count());
                 if search.spent.steps > yielded_at + STEPS_A_TURN {
                     yielded_at = search.spent.steps;

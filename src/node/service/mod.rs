@@ -5,6 +5,7 @@ pub mod large;
 mod leases;
 mod listing;
 pub(crate) mod own;
+mod permission;
 mod purge;
 mod queries;
 mod standing;
@@ -20,7 +21,7 @@ use tokio::sync::watch;
 pub(crate) use self::differences::is_short_change;
 use self::votes::Vote;
 use crate::replica::merge::{Merging, reply_with_state};
-use crate::replica::{Followed, Replica, Written};
+use crate::replica::{Followed, PermitUse, Replica, Written};
 use crate::state::handoff::{Handoff, HintReply, MissedRef, NewHint};
 use crate::state::leases::Leases;
 use quorate_command::Effort;
@@ -30,7 +31,7 @@ use quorate_core::model::{
     check_key, lock,
 };
 use quorate_core::not_on_replica;
-use quorate_core::ring::{LossState, MemberState, Partitions, Phase, RingRecord, View};
+use quorate_core::ring::{MemberState, Partitions, Phase, RingRecord, View};
 use quorate_core::wire::call::{
     Call as _, EvictReply, ExpiryReply, ReadReply, StateReply, WriteReply,
 };
@@ -182,7 +183,7 @@ impl ReplicaService {
             }
             Operation::Summary(call) => {
                 // Checked before the read, because the partition may become complete meanwhile.
-                let is_complete = self.replica.is_complete(key.partition);
+                let is_complete = self.is_complete_for(key);
                 reply(call.answer(Ok(self.read_summary(key))), is_complete)
             }
             Operation::HintedRead(call) => self.read_hint(key.bytes, |record| {
@@ -210,7 +211,7 @@ impl ReplicaService {
                 reply(call.answer(written.map(Into::into)), true)
             }
             Operation::Expire(call) => {
-                let is_complete = self.replica.is_complete(key.partition);
+                let is_complete = self.is_complete_for(key);
                 reply(
                     call.answer(self.change_expiry(key, call, context)),
                     is_complete,
@@ -288,7 +289,7 @@ impl ReplicaService {
             return reply(queried.reply(), queried.is_complete);
         }
         // Checked before the read, because the partition may become complete meanwhile.
-        let is_complete = self.replica.is_complete(key.partition);
+        let is_complete = self.is_complete_for(key);
         match self.large_summary(key) {
             held @ Some(_) => reply(ReadReply::Summary { held }, is_complete),
             None => self.replica.read_with_floor(key, |record, floor| {
@@ -335,7 +336,7 @@ impl ReplicaService {
         wanted: StateWanted<'_>,
         reply: impl FnOnce(StateReply<'_>, bool) -> T,
     ) -> T {
-        let is_complete = !wanted.is_hinted && self.replica.is_complete(key.partition);
+        let is_complete = !wanted.is_hinted && self.replica.has_whole(key.partition);
         if !wanted.is_hinted
             && let Some(held) = self
                 .replica
@@ -411,7 +412,7 @@ impl ReplicaService {
             return None;
         }
         // Checked before the read, because the partition may become complete meanwhile.
-        let is_complete = self.replica.is_complete(key.partition);
+        let is_complete = self.is_complete_for(key);
         let record = self.replica.collection(key)?;
         // A whole string is admitted and put together like one from a peer.
         (!is_whole || record.kind != Kind::String).then_some((record, is_complete))
@@ -450,7 +451,7 @@ impl ReplicaService {
     /// How far this node is with the present change of the ring. `disk` is the number of its data directory.
     #[must_use]
     pub fn ring_progress(&self, disk: u64) -> RingProgress {
-        let view = Arc::clone(&self.view.borrow());
+        let view = self.view.borrow().unlent();
         let is_missing = |partition: &PartitionId| {
             let writers = view.writers(*partition);
             writers.contains(&self.self_tag) && !self.replica.is_complete(*partition)
@@ -573,8 +574,8 @@ impl ReplicaService {
     /// This node is about to act by an epoch, in which it must copy some partitions again, and others begin empty.
     pub fn prepare_for(&self, record: &RingRecord, cleared: &[PartitionId], fresh: &[PartitionId]) {
         self.replica.begin(cleared);
-        if record.continues() {
-            self.replica.permit.require(true);
+        if let Some(purpose) = PermitUse::of(record) {
+            self.replica.permit.require(Some(purpose));
         }
         let emptied = record
             .losses
@@ -595,15 +596,6 @@ impl ReplicaService {
         }
     }
 
-    /// True if this node must answer for no key, because its ring may have gone on without it, or is about to give
-    /// something up.
-    #[must_use]
-    pub fn is_barred(&self) -> bool {
-        self.replica.permit.end().is_some_and(|end| {
-            end <= self.leases.now() || self.view.borrow().loss_state() == LossState::Closed
-        })
-    }
-
     /// Whether an operation was sent to the homes that a key had in another ring, and the current
     /// homes must answer it instead.
     pub(super) fn has_other_homes(
@@ -613,8 +605,11 @@ impl ReplicaService {
         key: HashedKey<'_>,
     ) -> bool {
         let class = operation.class();
-        if self.is_barred() && class.role != OperationRole::Notice {
+        if self.refuses_all() && class.role != OperationRole::Notice {
             return true;
+        }
+        if let Some(is_refused) = self.is_refused_by_loan(ring, operation, key) {
+            return is_refused;
         }
         let needs_image = || {
             class.has(OperationClass::NEEDS_IMAGE)

@@ -17,7 +17,8 @@ impl ReplicaService {
         let view = Arc::clone(&self.view.borrow());
         let replica = &self.replica;
         let up_to = purge.up_to;
-        if view.version() != purge.ring || view.phase() != Phase::Stable || self.is_barred() {
+        let is_at_rest = view.phase() == Phase::Stable && view.loans().is_empty();
+        if view.version() != purge.ring || !is_at_rest || self.is_barred() {
             return Err(Refusal::OtherRing);
         }
         if purge.tombstones.len() > PURGE_KEYS_MAX * size_of::<TombstoneId>() {

@@ -26,7 +26,7 @@ impl ReplicaService {
         effort: Effort,
     ) -> Option<Queried> {
         // Checked before the read, because the partition may become complete meanwhile.
-        let is_complete = self.replica.is_complete(key.partition);
+        let is_complete = self.is_complete_for(key);
         let (held, replies) = match &self.replica.collection(key) {
             Some(record) if let Body::Large(value) = &record.body => {
                 let queries = FrameReader::new(queries).read::<Queries>().ok();

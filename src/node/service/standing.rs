@@ -33,7 +33,7 @@ impl ReplicaService {
         let place = homes
             .iter()
             .position(|home| *home == own)
-            .filter(|_| view.others(partition).is_none())?;
+            .filter(|_| view.others(partition).is_none() && view.loan(partition).is_none())?;
         let mut others = SmallVec::new();
         for home in homes[..place].iter().chain(&homes[place + 1..]) {
             others.push(*home);
@@ -163,7 +163,7 @@ impl ReplicaService {
             let partition = self.partitions.of(hash);
             let is_home =
                 view.others(partition).is_none() && view.homes(partition).contains(&self.self_tag);
-            let counts = knows_grants && is_home && self.replica.is_complete(partition);
+            let counts = knows_grants && is_home && self.replica.has_whole(partition);
             KeyReport {
                 hash,
                 held: self.replica.store.stamp_by_hash(hash),

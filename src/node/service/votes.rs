@@ -20,8 +20,15 @@ impl ReplicaService {
         ready: Option<ReadyRecord>,
         caller: Caller,
     ) -> Result<call::WriteReply, Refusal> {
+        self.check_permit(record.version, caller.wall)?;
         if self.abstains(key) {
             return Err(Refusal::NoVote);
+        }
+        if let Some(lent) = self.replica.lending.of(key.partition) {
+            if record.version <= lent.since {
+                return Err(Refusal::OtherRing);
+            }
+            self.replica.admit_lent(key, record)?;
         }
         if record.expiry.at.is_some()
             && let Some(hlc) = self.replica.clock.outdates(record, caller.wall)
@@ -32,7 +39,7 @@ impl ReplicaService {
         }
         let checked = self.check(record.version, caller.is_own);
         match checked.and_then(|()| self.replica.write_once(key, record, ready, caller.wall)) {
-            Ok(Written::Applied(_)) if !self.replica.is_complete(key.partition) => {
+            Ok(Written::Applied(_)) if !self.replica.serves(key.partition) => {
                 Ok(call::WriteReply::Stored)
             }
             written => written.map(Into::into),
@@ -42,8 +49,7 @@ impl ReplicaService {
     /// Whether this home takes a plain write only when it is decided. If it took one while it syncs, it could be complete a moment
     /// later, and make a majority that the writer does not know of.
     fn abstains(&self, key: HashedKey<'_>) -> bool {
-        !self.replica.is_complete(key.partition)
-            && !self.view.borrow().is_other(key.partition, self.self_tag)
+        !self.replica.serves(key.partition) && !self.view.borrow().is_other(key.partition, self.self_tag)
             // Their writes would go without this home. For 0.4.0; goes in 0.6.0.
             && !self.replica.versions.has_older_callers()
     }
@@ -57,7 +63,7 @@ impl ReplicaService {
         context: &Context<'_>,
         mut reply: impl FnMut(Result<Vote<'_>, Refusal>) -> T,
     ) -> T {
-        let voting = match self.voting(key, ring, context.now) {
+        let voting = match self.voting(key, ballot.into(), ring, context.now) {
             Ok(_) if context.room == 0 => return reply(Err(Refusal::Busy)),
             Ok(voting) => voting,
             Err(refusal) => return reply(Err(refusal)),
@@ -89,8 +95,8 @@ impl ReplicaService {
         ring: u64,
         context: &Context<'_>,
     ) -> Result<Accepted, Refusal> {
-        let voting = self.voting(key, ring, context.now)?;
         let proposal = proposed(&proposal);
+        let voting = self.voting(key, proposal.record.version, ring, context.now)?;
         self.check(proposal.record.version, context.is_own)?;
         self.replica.accept(key, proposal, voting)
     }
@@ -99,14 +105,16 @@ impl ReplicaService {
     pub(super) fn voting(
         &self,
         key: HashedKey<'_>,
+        ballot: Version,
         ring: u64,
         now: Now,
     ) -> Result<Voting, Refusal> {
-        let is_barred = self.is_barred();
+        let is_barred = self.refuses_all();
         let view = self.view.borrow();
         if is_barred || ring != view.version() {
             return Err(Refusal::OtherRing);
         }
+        self.check_permit(ballot, now.wall)?;
         Ok(Voting {
             now,
             is_other: view.is_other(key.partition, self.self_tag),

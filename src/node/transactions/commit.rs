@@ -156,7 +156,8 @@ impl Transactions {
             ))));
         }
         self.make_room_ahead(bytes).await;
-        if self.may_be_cut(slot) {
+        // Keepers know nothing of the locks from before their loan.
+        if self.may_be_cut(slot) || self.0.node.view.borrow().last_loan() != slot.last_loan {
             return Err(RetryReason::Conflict);
         }
         let step = |step| updater.step(id.decision_key(), step, self.step_deadline());

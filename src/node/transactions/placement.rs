@@ -53,7 +53,10 @@ impl Transactions {
             );
             let taken = Arc::clone(slots).take(numbers.map(|slot| slot | mark));
             match timeout(self.0.updater.lock_wait_max(), taken).await {
-                Ok(Some(slot)) => return Ok(slot),
+                Ok(Some(mut slot)) => {
+                    slot.last_loan = view.last_loan();
+                    return Ok(slot);
+                }
                 Ok(None) if now < until && node.contacts.is_settling(now) => {
                     sleep(10 * PAUSE).await;
                 }
@@ -122,7 +125,8 @@ fn candidates(
     let Liveness { view, own, .. } = liveness;
     let is_writable = move |partition| {
         let reach = liveness.reach(partition);
-        reach.got >= reach.need
+        // A record that nobody has written in a loan is unknown.
+        reach.got >= reach.need && view.loan(partition).is_none()
     };
     partitions.retain(|partition| is_writable(*partition));
     let is_home = partitions

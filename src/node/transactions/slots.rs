@@ -27,6 +27,8 @@ struct SlotNumbers {
 #[derive(Debug)]
 pub(super) struct DecisionSlot {
     number: u16,
+    /// [`View::last_loan`](quorate_core::ring::View::last_loan) when it was taken.
+    pub(super) last_loan: u64,
     slots: Arc<Slots>,
     abandoned_by: Option<TransactionId>,
     _turn: Option<OwnedSemaphorePermit>,
@@ -58,6 +60,7 @@ impl Slots {
         })?;
         Some(DecisionSlot {
             number,
+            last_loan: 0,
             slots: self,
             abandoned_by: None,
             _turn: turn,

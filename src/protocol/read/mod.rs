@@ -467,6 +467,13 @@ impl ReadOp {
         matches!(self.basis, Basis::Incomplete | Basis::StandIns)
     }
 
+    /// Whether enough homes have replied, but too few of them as complete ones.
+    #[must_use]
+    pub fn is_unvouched(&self) -> bool {
+        self.count(Replica::has_replied) >= self.plan.need
+            && self.count(|home| home.is_synced) < self.plan.need
+    }
+
     /// The replicas that were asked are slow: ask one more.
     pub fn on_slow(&mut self, actions: &mut Vec<ReadAction>) {
         if self.outcome.is_some() {

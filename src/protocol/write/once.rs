@@ -89,6 +89,15 @@ impl WriteOp {
         self.stage == Stage::Restamping
     }
 
+    /// Whether every home has refused the write or was spared, so that it can begin anew.
+    #[must_use]
+    pub fn is_nowhere(&self) -> bool {
+        let has_refused = |home: usize| self.refused_by & replica_bit(home) != 0;
+        self.is_undecided()
+            && (0..self.homes)
+                .all(|home| has_refused(home) || self.replicas[home].state == State::Spared)
+    }
+
     /// Whether the write has to be repeated as an update.
     #[must_use]
     pub fn is_refused(&self) -> bool {

@@ -723,6 +723,7 @@ pub(crate) fn has_to_wait(breakage: Breakage, request: &Bytes) -> bool {
                 | Operation::AwaitCopies(_)
                 | Operation::Permit(_)
                 | Operation::Census
+                | Operation::LoanCensus
                 | Operation::Ring(_)
                 | Operation::RingPromise(_)
                 | Operation::RingAccept(_)

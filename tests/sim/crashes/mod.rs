@@ -14,7 +14,7 @@ use crate::deployed::{Deployed, SECOND};
 use crate::run::run_seed_with;
 use crate::seeds::{Family, series};
 
-const LOGGED: &[&str] = &["persist=log", "cache=none"];
+pub(crate) const LOGGED: &[&str] = &["persist=log", "cache=none"];
 
 /// Returns how many requests were acknowledged, and how many backups were checked.
 pub(crate) fn run(seed: u64) -> Result<(u64, u64), String> {

@@ -1,11 +1,13 @@
 //! One short history for each rule. The seed chooses it, and its timing.
 
-use quorate::model::Millis;
+use quorate::cluster::change::requests::RingRequest;
+use quorate::model::{HlcTime, Millis};
 use tokio::time::sleep;
 
 use super::evict;
 use crate::breakage::Breakage;
 use crate::cluster::Memory;
+use crate::crashes::LOGGED;
 use crate::decisions::split;
 use crate::deployed::{Deployed, SECOND};
 use crate::run::run_seed_with;
@@ -14,24 +16,29 @@ use crate::seeds::{Family, series};
 /// Steps on the key `k`, whose homes are 0 to 2 and whose stand-ins are 3 and 4. The key `j` has the same ones.
 ///
 /// - `sloppy`, as the first step: the ring has that setting.
-/// - `A command = reply`, `B command = reply`: through one of the proxies. Of an error, only the beginning is given.
+/// - `kept`, `unsaved` or `cache`, as the first step: the ring can lend, and keeps its keys with a log, without one, or not at all.
+/// - `A command = reply`, `B command = reply`: through one of the proxies, or with `0` through that home. Of an error, only the beginning is given.
 /// - `split 034`: these nodes and A are on one side, the rest on the other.
+/// - `cut 034`: the same, without a wait. `blind`: only the next node that would lead is cut off from the homes 0 and 1.
+/// - `fail 01`, `ahead 01`, `deaf 2`: the disks of these nodes fail, their clocks jump ahead, or B does not reach them.
+/// - `epoch 1`: that is the last one.
+/// - `crash 01`, `stop 01`, `start 01`, `force 01`: these nodes are killed, stopped, started, or removed by force.
 /// - `hold`, `release`: stand-ins cannot call homes meanwhile, as behind a long backlog.
 /// - `hints 2`: so many are stored.
 /// - `end`: everything heals, hints are delivered, and the homes agree.
-const CASES: [&str; 27] = [
-    // The side without a majority of the homes gives no answer.
-    "A SET k ann, split 01, B DEL k = -NOQUORUM, A GET k = ann, end, B GET k = ann",
-    "A SET k old, split 01, A SET k new, B GET k = -NOQUORUM, B EXISTS k = -NOQUORUM, end, B GET k = new",
-    "A SET k a NX EX 20, split 01, B EXPIRE k 60 = -NOQUORUM, wait 10, A SET k b NX = OK, end, B GET k = b",
-    "A SET k 10, split 01, A INCR k = 11, B SET k 0 = -NOQUORUM, A INCR k = 12, end, B GET k = 12",
-    "split 01, A SET k new, B KEYS * = -NOQUORUM, end, B KEYS k* = k",
+const CASES: [&str; 49] = [
+    // The side without most voters gives no answer, and the other one knows no old key.
+    "kept, A SET k ann, split 01, B DEL k = -UNCERTAIN, A GET k = -NOQUORUM, B GET k = nil, end, A GET k = nil",
+    "kept, A SET k old, split 01, A SET k new = -NOQUORUM, B GET k = UNKNOWN, B EXISTS k = UNKNOWN, end, B GET k = old",
+    "kept, A SET k a NX EX 60, split 01, B EXPIRE k 9 = UNKNOWN, B SET k b NX = UNKNOWN, end, B GET k = a",
+    "kept, A SET k 10, split 01, A INCR k = -NOQUORUM, B INCR k = UNKNOWN, B SET k 0, B INCR k = 1, end, A GET k = 1",
+    "kept, split 01, B SET k new, B KEYS * = -NOQUORUM, end, B KEYS k* = k",
     // A home that is away gets a hint, which counts beyond the majority.
     "split 0, B SET k v, wait 1, hints 1, end, A QUORATE LEVEL READ one;GET k = v",
     "A SET k v, split 0, B DEL k = 1, wait 1, hints 1, end, A GET k = nil",
     "A SET k v, split 0, B EXPIRE k 3600 = 1, wait 1, hints 1, end, A PERSIST k = 1",
     "split 0, B QUORATE LEVEL READ all WRITE all;SET k v;GET k = v, hints 1",
-    "split 034, A QUORATE LEVEL READ all WRITE all;SET k v = -NOQUORUM, hints 0",
+    "split 03, A QUORATE LEVEL READ all WRITE all;SET k v = -NOQUORUM, hints 0",
     // Homes that are owed hints still count.
     "hold, split 0, B SET k v, split 1, B GET k = v, B SET j w, end, A MGET k j = v w",
     // Level `one` needs no home.
@@ -57,6 +64,39 @@ const CASES: [&str; 27] = [
     "sloppy, split 034, A SET k 5, A EXPIRE k 3600 = 1, end, B GET k = 5, B PERSIST k = 1",
     // Homes that have restarted have no purge floor, so the tombstone must outlast the hint.
     "sloppy, hold, split 34, A SET k a, B DEL k = 0, heal, wait 110, restart, end, A GET k = nil",
+    // In a loan, a cache key is missing, and its old value never returns.
+    "cache, A SET k old, A SET j old, split 01, B GET k = nil, B INCR j = 1, end, A MGET k j = nil 1",
+    "cache, A SET k old, split 01, B SET k new, evict, B GET k = nil, end, A GET k = nil",
+    // All commands work on a key that was set, and keepers forget nothing.
+    "kept, split 01, B SET k 1;INCR k;SET j 5;GET k = 2, B MULTI;INCR k;INCR j;EXEC = 3 6, end, A MGET k j = 3 6",
+    "kept, A SET k old, split 01, B SET k LARGE, B APPEND k x = 300001, end, A STRLEN k = 300001",
+    "kept, A SET k old, split 01, B DEL k = -UNCERTAIN, B RPUSH k a = 1, B BLPOP k 1 = k a, B BLPOP k 1 = nil, end, A EXISTS k = 0",
+    "kept, A SET k old, A SET j old, split 01, B SET k new EX 2, B SET j new;DEL j = 1, wait 150, end, A MGET k j = nil nil",
+    // Keepers have logs, and so have homes.
+    "kept, A SET k old, crash 01, B SET k new, wait 2, crash 3, start 3, B GET k = new, start 01, end, A GET k = new",
+    "kept, A SET k old, split 01, B SET k new, wait 2, crash 234, start 234, end, A GET k = new",
+    "kept, A SET k old, stop 01, B SET k new, stop 234, start 234, B GET k = new, start 01, end, A GET k = new",
+    "kept, A SET k old, split 01, B SET k new, end, crash 01234, start 01234, end, A GET k = new",
+    // One home is enough to end a loan, if it has all that it has acknowledged.
+    "kept, A SET k old, stop 01, B SET j new, start 0, B MGET k j = old new",
+    // Without logs, what most homes or keepers have lost is void.
+    "unsaved, A SET k old, crash 01, B SET j new, start 01, end, A MGET k j = nil new",
+    "unsaved, A SET k old, split 01, B SET k new, crash 34, start 34, wait 10, end, A GET k = nil",
+    // A forced removal keeps the writes of the loan.
+    "kept, A SET k old, crash 01, B SET k new, force 01, B GET k = new, B INCR j = 1",
+    // Weaker levels go on without permits and loans.
+    "kept, A SET k old, split 01, A QUORATE LEVEL READ one;GET k = old, B QUORATE LEVEL READ one;GET k = old",
+    // Permits rest while there are no requests.
+    "kept, A SET k v, wait 70, A GET k = v, wait 70, A INCR j = 1, wait 70, A KEYS k = k, wait 70, A DBSIZE = 2",
+    "kept, A SET k old, wait 70, split 01, A GET k = -NOQUORUM, B SET k new, end, A GET k = new",
+    // Homes that cannot store the epoch of a loan get no permit, and clocks beyond a split outrank nothing.
+    "kept, A SET k old, split 01, B SET k new, fail 01, heal, 0 GET k = -NOQUORUM",
+    "kept, A SET k old, cut 01, ahead 01, 0 SET k far = -, wait 4, B SET k new, end, A GET k = new",
+    // No loan begins while the homes have permits.
+    "kept, A SET k old, blind, epoch 1, B GET k = old",
+    // What the remaining home has missed comes from the other keepers, even if it has expired.
+    "kept, A SET k old, split 01, deaf 2, B SET k new, end, A GET k = new",
+    "kept, A SET k old, split 01, deaf 2, B SET k new EX 2, wait 150, end, A GET k = nil",
 ];
 
 #[test]
@@ -78,6 +118,8 @@ fn each_case_ends_as_the_manual_says() {
 struct Case {
     ring: Deployed,
     places: Vec<usize>,
+    /// The name of the key `j`.
+    twin: String,
     /// Otherwise gossip still passes, and only timeouts show the split.
     cuts_gossip: bool,
 }
@@ -87,14 +129,29 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<(), String> {
         let number = usize::try_from(seed).unwrap();
         let steps = CASES[number % CASES.len()];
 
-        let settings = Vec::from_iter(steps.starts_with("sloppy").then_some("sloppy=true"));
-        let ring = Box::pin(Deployed::start(seed, 5, breakage, &settings))
+        let settings = match steps.split(',').next() {
+            Some("sloppy") => &["sloppy=true"][..],
+            Some("kept") => LOGGED,
+            Some("unsaved") => &["cache=none", "persist=off"],
+            Some("cache") => &["cache=all"],
+            _ => &[],
+        };
+        // A ring with a node of the previous release lends nothing.
+        let lends = !settings.is_empty() && !steps.starts_with("sloppy");
+        let mut seeds = (seed..).step_by(1_000);
+        let seed = seeds
+            .find(|seed| !(lends && crate::previous::is_in(*seed)))
+            .unwrap();
+        let ring = Box::pin(Deployed::start(seed, 5, breakage, settings))
             .await
             .with_sidecars(seed, breakage.is_none());
+        let places = ring.places("k");
+        let mut twins = (0..1_000).map(|number| format!("j{number}"));
         let case = Case {
-            places: ring.places("k"),
+            twin: twins.find(|key| ring.places(key) == places).unwrap(),
+            places,
             ring,
-            cuts_gossip: (number / CASES.len()).is_multiple_of(2),
+            cuts_gossip: lends || (number / CASES.len()).is_multiple_of(2),
         };
         for step in steps.split(", ") {
             case.take(step)
@@ -112,13 +169,11 @@ impl Case {
         match step.split_once(' ').unwrap_or((step, "")) {
             ("A", command) => self.expect(ring.proxies[0], command).await?,
             ("B", command) => self.expect(ring.proxies[1], command).await?,
-            ("split", places) => {
+            ("0", command) => self.expect(self.places[0], command).await?,
+            (event @ ("split" | "cut"), places) => {
                 self.heal();
-                let nodes = places
-                    .bytes()
-                    .map(|place| self.places[usize::from(place - b'0')]);
-                self.split(&Vec::from_iter(nodes.chain([ring.proxies[0]])));
-                self.wait(12).await;
+                self.split(&Vec::from_iter(self.nodes(places).chain([ring.proxies[0]])));
+                self.wait(if event == "split" { 12 } else { 0 }).await;
             }
             ("heal", _) => {
                 self.heal();
@@ -130,7 +185,7 @@ impl Case {
                 .members
                 .clone()
                 .for_each(|node| evict(&ring.cluster(), node, "k")),
-            ("sloppy", _) => {}
+            ("sloppy" | "kept" | "unsaved" | "cache", _) => {}
             ("hints", count) => {
                 let stored = ring.cluster().hints().to_string();
                 (stored == count).ok_or_else(|| format!("there are {stored}"))?;
@@ -142,24 +197,78 @@ impl Case {
                 ring.settle().await?;
                 ring.until(|cluster| cluster.difference().is_none()).await?;
             }
-            _ => panic!("no such step"),
+            (event, places) => self.strike(event, places).await?,
         }
         Ok(())
     }
 
+    /// Lets something happen to the nodes in these places.
+    async fn strike(&self, event: &str, places: &str) -> Result<(), String> {
+        let ring = &self.ring;
+        match event {
+            "force" => {
+                let names = self.nodes(places).map(|node| format!("n{node}")).collect();
+                let status = ring.cluster().status(self.places[2]).unwrap().clone();
+                let removal = status
+                    .ring_admin()
+                    .change_ring(RingRequest::RemoveForced(names))
+                    .await;
+                removal.map_err(|error| error.to_string())?;
+            }
+            "blind" => {
+                let next = self.nodes("234").min().unwrap();
+                for home in self.nodes("01") {
+                    ring.cluster().cut(next, home, true);
+                    ring.cluster().cut(home, next, true);
+                }
+            }
+            "epoch" => {
+                ring.cluster_mut().note_epochs();
+                let last = ring.cluster().view().version().to_string();
+                return (last == places).ok_or_else(|| format!("it is {last}"));
+            }
+            _ => {
+                for node in self.nodes(places) {
+                    let mut cluster = ring.cluster_mut();
+                    match event {
+                        "crash" => cluster.crash(node),
+                        "stop" => cluster.kill(node),
+                        "start" => cluster.start_node(node, &Memory::Kept),
+                        "deaf" => cluster.cut(ring.proxies[1], node, true),
+                        "fail" => cluster.nodes[node].disk.set_failing(true),
+                        "ahead" => {
+                            let status = cluster.status(node).unwrap();
+                            let wall = status.env.clock.wall();
+                            status
+                                .replica
+                                .clock
+                                .note(HlcTime::from_millis(wall.saturating_add(9 * SECOND)), wall);
+                        }
+                        _ => panic!("no such step"),
+                    }
+                }
+            }
+        }
+        self.wait(if event == "ahead" { 0 } else { 12 }).await;
+        Ok(())
+    }
+
+    fn nodes(&self, places: &str) -> impl Iterator<Item = usize> {
+        places
+            .bytes()
+            .map(|place| self.places[usize::from(place - b'0')])
+    }
+
     async fn expect(&self, node: usize, step: &str) -> Result<(), String> {
         let (command, expected) = step.split_once(" = ").unwrap_or((step, ""));
-        let twin = (0..1_000)
-            .map(|number| format!("j{number}"))
-            .find(|key| self.ring.places(key) == self.places)
-            .unwrap();
         let command = command
-            .replace('j', &twin)
+            .replace('j', &self.twin)
             .replace("LARGE", &"v".repeat(300_000));
         let reply = self.ring.send(node, &command).await;
         let fits = match expected.as_bytes() {
             [] => !reply.starts_with('-'),
             [b'-', ..] => reply.starts_with(expected),
+            b"UNKNOWN" => reply.starts_with("-NOQUORUM the key is unknown"),
             _ => reply == expected,
         };
         if fits {

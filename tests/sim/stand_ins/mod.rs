@@ -2,6 +2,8 @@
 
 pub(crate) mod cases;
 mod forgotten;
+mod history;
+pub(crate) mod loans;
 pub(crate) mod splits;
 
 use quorate::model::Millis;

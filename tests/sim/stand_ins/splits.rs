@@ -47,7 +47,10 @@ struct History {
 /// Returns the number of hints and of local reads.
 pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<[u64; 2], String> {
     run_seed_with(seed, async move || {
-        let ring = Box::pin(Deployed::start(seed, 5, breakage, &[]))
+        // A loan evicts cache keys too.
+        let evicts = seed.is_multiple_of(4);
+        let cache = if evicts { "cache=all" } else { "cache=none" };
+        let ring = Box::pin(Deployed::start(seed, 5, breakage, &[cache]))
             .await
             .with_sidecars(seed, breakage.is_none());
         ring.cluster().network.lock().weather.loss =
@@ -57,7 +60,7 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<[u64; 2], Str
             rng: SeededRng::from_seed(seed),
             is_over: Cell::new(false),
         };
-        let evicts = run.below(4) == 0;
+
         let clients = try_join_all((0..KEYS).map(|number| run.use_key(number, evicts)));
         let (histories, ()) = tokio::try_join!(biased; clients, Box::pin(run.strike()))?;
         run.ring.cluster().network.lock().weather.loss = 0.0;

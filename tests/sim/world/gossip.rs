@@ -129,6 +129,7 @@ impl Cluster {
                     view.epoch() == epoch
                         && view.phase() == Phase::Stable
                         && view.is_whole()
+                        && view.loans().is_empty()
                         && own.map_or_else(
                             || view.member(self.tag(number)).is_none(),
                             |own| is_carried_out(&own, &view),
@@ -189,7 +190,7 @@ impl Cluster {
                 self.epochs.push(record);
             }
             if view.epoch() > self.view().epoch() {
-                self.rings.push(view);
+                self.rings.push(view.unlent());
             }
         }
     }

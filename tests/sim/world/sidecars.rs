@@ -43,7 +43,7 @@ pub(crate) struct Sidecars {
 impl Cluster {
     /// Starts the cluster of a run. The scenarios of breakages have no sidecars.
     pub(crate) fn of_run(seed: u64, nodes: u8, plan: Plan, variant: Variant) -> Self {
-        let mut cluster = Self::new(seed, nodes, plan);
+        let mut cluster = Self::evicting_only_when_full(seed, nodes, plan);
         // Hints would make up for the missed writes that most scenarios are about.
         if variant.scenario().is_some()
             && variant
@@ -54,6 +54,15 @@ impl Cluster {
         }
         (0..cluster.nodes.len()).for_each(|node| cluster.start_node(node, &Memory::Nothing));
         cluster.with_sidecars(seed, variant == Variant::Usual)
+    }
+
+    /// A cluster that is not started. If it can lend partitions and has no memory limit, it keeps its keys: a loan evicts the others.
+    pub(crate) fn evicting_only_when_full(seed: u64, nodes: u8, plan: Plan) -> Self {
+        let mut cluster = Self::new(seed, nodes, plan);
+        if cluster.has_gossip() && plan.memory.is_none() {
+            cluster.more_settings.push("cache=none".to_owned());
+        }
+        cluster
     }
 
     /// The same cluster, with sidecars if its seed has them.

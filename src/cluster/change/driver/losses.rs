@@ -1,7 +1,7 @@
 //! Gives up what the ring has lost: [`Survey`] decides, and this asks the nodes and proposes the epochs.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -76,7 +76,11 @@ impl RingChanges {
         self.proposing
             .keeper
             .undecided(record.epoch)
-            .filter(|_| self.continues || record.continues())
+            .filter(|_| self.needs_permits(record))
+    }
+
+    pub(super) fn needs_permits(&self, record: &RingRecord) -> bool {
+        self.continues || record.continues() || record.loans().is_some()
     }
 
     /// Closes or reopens the ring if that is due. `Some`: ordinary changes must wait, and so long until the next round.
@@ -95,7 +99,7 @@ impl RingChanges {
             seen.broken_since = None;
             return None;
         }
-        let view = Arc::clone(&self.view.borrow());
+        let view = self.view.borrow().unlent();
         if view.version() != record.epoch {
             return Some(PAUSE_IN_CHANGE);
         }
@@ -167,8 +171,19 @@ impl RingChanges {
             return (!seen.lacking.is_empty()).then_some(PAUSE);
         }
         let node = &self.proposing.node;
-        let partitions = std::mem::take(&mut seen.lacking);
-        let next = survey.emptying(node.clock.tick(node.env.clock.wall()), partitions)?;
+        let mut partitions = std::mem::take(&mut seen.lacking);
+        let mut up_to = node.clock.tick(node.env.clock.wall());
+        // What was written during a loan stays.
+        let mut loans = survey.record.open_loans().iter();
+        if let Some(loan) = loans.find(|loan| {
+            partitions
+                .iter()
+                .any(|partition| loan.keepers.contains_key(partition))
+        }) {
+            partitions.retain(|partition| loan.keepers.contains_key(partition));
+            up_to = loan.since;
+        }
+        let next = survey.emptying(up_to, partitions)?;
         let electorate = if survey.has_voters() {
             Electorate::after(survey.record)
         } else {
@@ -291,7 +306,7 @@ fn everyone(survey: &Survey<'_>) -> Electorate {
 }
 
 /// For how long this has been called with the same epoch.
-fn lasted(since: &mut Option<(u64, Instant)>, epoch: u64, now: Instant) -> Duration {
+pub(super) fn lasted(since: &mut Option<(u64, Instant)>, epoch: u64, now: Instant) -> Duration {
     since.take_if(|(since_epoch, _)| *since_epoch != epoch);
     now - since.get_or_insert((epoch, now)).1
 }

@@ -9,6 +9,7 @@
 //! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
 
 mod ended;
+mod loans;
 mod losses;
 mod missed;
 mod seen;
@@ -18,6 +19,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -74,6 +76,9 @@ pub struct RingChanges {
     directory: Arc<dyn Directory>,
     service: Arc<ReplicaService>,
     proposing: Proposing,
+    started: Instant,
+    /// Whether this node has reached all members at some time.
+    has_seen_all: AtomicBool,
 }
 
 /// The nodes that act by another epoch than this one.
@@ -101,6 +106,8 @@ impl RingChanges {
     pub fn new(parts: Parts) -> Self {
         Self {
             quorum: parts.node.quorum,
+            started: parts.node.env.clock.monotonic(),
+            has_seen_all: AtomicBool::new(false),
             proposing: Proposing {
                 node: parts.node,
                 keeper: parts.keeper,
@@ -169,7 +176,7 @@ impl RingChanges {
                     }
                 };
                 tokio::select! { biased; _ = record.changed() => {}
-                _ = accepted.changed(), if self.continues || epoch.continues() => {} () = changed => {} }
+                _ = accepted.changed(), if self.needs_permits(&epoch) => {} () = changed => {} }
                 // Nobody lagged during the rest.
                 lagging.clear();
                 continue;
@@ -184,8 +191,10 @@ impl RingChanges {
         let is_limited = self.service.replica.memory().bytes().is_some();
         let may_remove =
             (self.remove_after.is_some() || is_limited) && !self.view.borrow().is_whole();
+        let has_work = Self::has_loan_work(record, &self.view.borrow())
+            || self.loans_for(record, Some(record), seen).is_some();
         !self.leads(Some(record), nodes, &Lagging::new())
-            || (!may_remove && seen.is_carried_out(record, nodes))
+            || (!may_remove && !has_work && seen.is_carried_out(record, nodes))
     }
 
     /// Whether `record` is still the current epoch, `nodes` are still the candidates, and all reachable nodes have published
@@ -204,6 +213,8 @@ impl RingChanges {
             && self.directory.candidates() == nodes
             && self.undecided(record).is_none()
             && self.wanted_policy(&record.members) != Some(!record.continues())
+            && (self.wants_loans(record) != Some(record.loans().is_none())
+                || !record.open_loans().is_empty())
     }
 
     /// A member keeps the role with which it has joined.
@@ -234,6 +245,9 @@ impl RingChanges {
         let record = keeper.record();
         let nodes = self.directory.candidates();
         self.note_lagging(record.as_deref(), lagging);
+        if record.is_some() && self.view.borrow().is_whole() {
+            self.has_seen_all.store(true, Ordering::Relaxed);
+        }
         if !self.leads(record.as_deref(), &nodes, lagging) {
             *seen = Seen::default();
             if let Some(record) = &record {
@@ -253,6 +267,11 @@ impl RingChanges {
         self.request_progress(&nodes, record.as_deref(), seen).await;
         seen.note_complete(self.now());
         if let Some(record) = &record
+            && let Some(pause) = Box::pin(self.lend(record, seen)).await
+        {
+            return pause;
+        }
+        if let Some(record) = &record
             && let Some(pause) = Box::pin(self.give_up(record, &nodes, seen)).await
         {
             return pause;
@@ -269,7 +288,8 @@ impl RingChanges {
             }
         };
         match (next, record) {
-            (Some((next, electorate)), _) => {
+            (Some((next, electorate)), record) => {
+                let next = self.with_loan_policy(next, record.as_deref(), seen);
                 self.propose(next, electorate, seen).await;
                 Duration::ZERO
             }
@@ -465,7 +485,7 @@ impl RingChanges {
         nodes: &[Candidate],
         seen: &mut Seen,
     ) -> Option<RingRecord> {
-        let view = Arc::clone(&self.view.borrow());
+        let view = self.view.borrow().unlent();
         if view.version() != record.epoch {
             // This node is about to act by it.
             return None;
@@ -502,6 +522,13 @@ impl RingChanges {
         {
             warn!(node = %member.id, "a node is back with an empty data directory");
             return Some(record.with_disk(&member.id, disk(member)?));
+        }
+        if !record.open_loans().is_empty() {
+            // Keepers stay where they are, so other changes wait.
+            return None;
+        }
+        if self.loans_for(record, Some(record), seen).is_some() {
+            return Some(record.again());
         }
         if seen.is_synced() && self.wanted_policy(&record.members) == Some(!record.continues()) {
             return Some(record.continuing(!record.continues()));

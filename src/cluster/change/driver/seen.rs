@@ -21,6 +21,10 @@ pub(super) struct Seen {
     pub(super) failures: u32,
     /// In which epoch, and since when, the ring has been closed or has needed to be.
     pub(super) broken_since: Option<(u64, Instant)>,
+    /// Since when the loans have been at their present stages, and in which epoch.
+    pub(super) loan_since: Option<(u64, Instant)>,
+    /// How often the number of partitions that return at once was doubled.
+    pub(super) return_doublings: u32,
     /// The partitions that too few homes have had in each census since then, in a ring that waits for lost members.
     pub(super) lacking: BTreeSet<PartitionId>,
     /// The nodes that could be in the ring, and since when these are the ones.

@@ -108,6 +108,7 @@ impl Attending {
         };
         state.view.send_replace(Arc::new(
             view.with_loss_state(ring.loss_state)
+                .with_loans(&ring.loans)
                 .with_ring_id(ring.ring_id)
                 .seen_by(own, zone),
         ));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::content::content_hash;
+use super::loans::Loan;
 use super::losses::LossState;
 use super::{Candidate, Partitions, Placement};
 use crate::model::{Level, NodeId, NodeTag, PartitionId, majority};
@@ -166,6 +167,8 @@ pub struct View {
     /// The proxy whose view this is, and its zone.
     proxy: Option<(NodeTag, String)>,
     loss_state: LossState,
+    /// See [`View::last_loan`].
+    last_loan: u64,
     homes: Homes,
     /// The versions of the previous rings and their homes, the latest first.
     former: Arc<[(u64, Homes)]>,
@@ -179,6 +182,8 @@ struct Homes {
     placement: Arc<Placement>,
     /// `Some` while the ring changes.
     others: Option<Arc<Others>>,
+    /// `Some` while partitions are lent.
+    loans: Option<Arc<[Loan]>>,
 }
 
 /// The homes on the side of a change that reads do not ask.
@@ -261,6 +266,23 @@ impl Homes {
             phase,
             placement,
             others: others.map(Arc::new),
+            loans: None,
+        }
+    }
+
+    /// The loan of a partition, and its keepers.
+    #[inline]
+    fn loan(&self, partition: PartitionId) -> Option<(&Loan, &[NodeTag])> {
+        let mut loans = self.loans.as_ref()?.iter();
+        loans.find_map(|loan| Some((loan, &loan.keepers.get(&partition)?[..])))
+    }
+
+    /// The homes that reads ask, or the keepers that act as those.
+    #[inline]
+    fn acting(&self, partition: PartitionId) -> &[NodeTag] {
+        match self.loan(partition) {
+            Some((_, keepers @ [_, ..])) => keepers,
+            _ => self.placement.homes(partition),
         }
     }
 
@@ -269,7 +291,7 @@ impl Homes {
         let others = self.others.as_ref();
         let moving = others.filter(|others| others.both(partition).is_some());
         (
-            self.placement.homes(partition),
+            self.acting(partition),
             moving.map(|others| others.placement.homes(partition)),
         )
     }
@@ -311,6 +333,7 @@ impl View {
             has_zones: has_zones(&members),
             proxy: None,
             loss_state: LossState::Waits,
+            last_loan: 0,
             by_tag: by_tag(&members),
             homes: Homes::new(&params, Phase::Stable, &members, None),
             params: Arc::new(params),
@@ -353,6 +376,7 @@ impl View {
             has_zones: has_zones(&members),
             proxy: None,
             loss_state: LossState::Waits,
+            last_loan: self.last_loan,
             by_tag: by_tag(&members),
             members,
             homes,
@@ -376,6 +400,51 @@ impl View {
     pub const fn with_loss_state(mut self, state: LossState) -> Self {
         self.loss_state = state;
         self
+    }
+
+    /// Sets the loans of the epoch of this view. Their keepers are then the [homes](Self::homes) of the lent partitions.
+    #[must_use]
+    pub fn with_loans(mut self, loans: &[Loan]) -> Self {
+        if self.loans() != loans {
+            self.homes.loans = (!loans.is_empty()).then(|| loans.into());
+        }
+        let begun = loans.iter().map(|loan| loan.changed_in.max(loan.opened_in));
+        self.last_loan = begun.fold(self.last_loan, u64::max);
+        self
+    }
+
+    /// This view as if nothing was lent: for work on what the homes hold, which goes on during a loan.
+    #[must_use]
+    pub fn unlent(self: &Arc<Self>) -> Arc<Self> {
+        match self.homes.loans {
+            Some(_) => Arc::new(Self::clone(self).with_loans(&[])),
+            None => Arc::clone(self),
+        }
+    }
+
+    /// The homes of a partition, even if it is lent.
+    #[must_use]
+    pub fn own_homes(&self, partition: PartitionId) -> &[NodeTag] {
+        self.homes.placement.homes(partition)
+    }
+
+    /// The loans that have not ended.
+    #[must_use]
+    pub fn loans(&self) -> &[Loan] {
+        self.homes.loans.as_deref().unwrap_or_default()
+    }
+
+    /// The loan that has this partition.
+    #[must_use]
+    #[inline]
+    pub fn loan(&self, partition: PartitionId) -> Option<&Loan> {
+        Some(self.homes.loan(partition)?.0)
+    }
+
+    /// The last epoch in which this node has seen a loan begin or reach another stage; 0 if there was none.
+    #[must_use]
+    pub const fn last_loan(&self) -> u64 {
+        self.last_loan
     }
 
     /// Sets the ID of the ring that this view shows.
@@ -563,7 +632,7 @@ impl View {
     #[must_use]
     #[inline]
     pub fn homes(&self, partition: PartitionId) -> &[NodeTag] {
-        self.homes.placement.homes(partition)
+        self.homes.acting(partition)
     }
 
     /// The home nodes of a partition that get its writes: while it gets other homes, those before and after the change.
@@ -648,7 +717,7 @@ impl View {
         let is_far_ahead = epochs.is_some_and(|(ours, theirs)| theirs >= ours + RETURN_EPOCHS);
         !is_far_ahead
             && self.compare(version, |theirs| {
-                is_same(theirs.placement.homes(partition), self.homes(partition))
+                is_same(theirs.acting(partition), self.homes(partition))
             })
     }
 

@@ -22,6 +22,8 @@ calls! {
 
     /// Like [`Census`]: return the state of the write log, and how the last run has ended.
     LogCensus -> CensusReport<'r>;
+    /// Like [`Census`]: return a [`LoanCensus`](crate::wire::LoanCensus).
+    LoanCensus -> CensusReport<'r>;
 
     /// Take part in a backup of one moment. The request and the reply are encoded.
     Moment<'a> { request: &'a Bytes } -> CensusReport<'r>;

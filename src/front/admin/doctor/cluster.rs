@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Doctor, Finding, Severity, quantity, seconds};
 use quorate_cluster::epoch::keeper::TWO_RINGS_ADVICE;
 use quorate_cluster::membership::{Absence, IncompatiblePeer};
+use quorate_cluster::status::loan_report::LoanReport;
 use quorate_cluster::status::{NotReady, OlderProtocol};
 use quorate_core::model::{Lead, NodeId, PartitionId, Quorum};
 use quorate_core::ring::{Member, MemberState, Role, View};
@@ -49,7 +50,7 @@ impl Doctor {
             findings.push(Finding::problem(CHECK, found, advice));
         }
         let incompatible = self.status.membership.incompatible_peers();
-        let view = self.status.coordinator.view();
+        let view = self.status.coordinator.view().unlent();
         let nodes = view.members().len();
         let odd_one = match view.epoch() {
             Some(_) => "it",
@@ -81,20 +82,30 @@ format!("discovery lists {address}, which is no node of this ring"),
         findings
     }
 
+    /// The partitions that stand-ins keep.
+    pub(super) fn loan(&self) -> Option<Finding> {
+        let loan = LoanReport::of(&self.status.coordinator.view())?;
+        Some(Finding::problem("loan", loan.to_string(), loan.advice()))
+    }
+
     /// Whether this node is in the ring, once there is one.
     pub(super) fn membership(&self) -> Option<Finding> {
         const CHECK: &str = "membership";
-        let view = self.status.coordinator.view();
+        let view = self.status.coordinator.view().unlent();
         let own = &self.status.self_id;
         if let Err(refused @ NotReady::Refused(_)) = self.status.readiness() {
             return Some(Finding::problem(CHECK, refused.to_string(), REFUSED_ADVICE));
         }
         view.epoch()?;
-        if view.homes_held(own.tag()) > 0 && self.status.coordinator.node().is_barred() {
+        if view.homes_held(own.tag()) > 0 && self.status.coordinator.node().is_cut_off() {
             let lost = view.members().iter().filter(|member| !member.reachable);
             let advice = format!(
-                "bring back the other members. If they are lost for good, the ring carries on once discovery \
-                 has dropped them; without discovery, run `quorate ring remove --force {}`",
+                "bring back the other members. If they are lost for good, {}run `quorate ring remove --force {}`",
+                if view.continues() {
+                    "the ring carries on once discovery has dropped them; without discovery, "
+                } else {
+                    ""
+                },
                 Vec::from_iter(lost.map(|member| member.id.as_str())).join(" ")
             );
             return Some(Finding::problem(
@@ -199,7 +210,7 @@ format!("discovery lists {address}, which is no node of this ring"),
     }
 
     pub(super) fn quorums(&self) -> Option<Finding> {
-        let view = self.status.coordinator.view();
+        let view = self.status.coordinator.view().unlent();
         let quorum = self.status.coordinator.node().quorum;
         // Keys have no homes yet. The check of the ring says why.
         let copies = (!view.waits_for_ring()).then(|| copies(&view, quorum))?;
@@ -223,7 +234,7 @@ format!("discovery lists {address}, which is no node of this ring"),
             member.id != self.status.self_id
                 && loads.get(&member.id).is_some_and(|load| load.is_syncing)
         };
-        incomplete_copies(&self.status.coordinator.view(), is_syncing)
+        incomplete_copies(&self.status.coordinator.view().unlent(), is_syncing)
     }
 
     pub(super) async fn ring(&self) -> Vec<Finding> {
@@ -315,7 +326,7 @@ format!("discovery lists {address}, which is no node of this ring"),
 
     pub(super) fn clocks(&self) -> Vec<Finding> {
         const CHECK: &str = "clocks";
-        let view = self.status.coordinator.view();
+        let view = self.status.coordinator.view().unlent();
         let drift_max = i64::try_from(self.status.settings.clock_drift_ms).unwrap_or(i64::MAX);
         let known = self.status.clocks.known();
         let mut worst = 0;

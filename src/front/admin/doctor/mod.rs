@@ -134,6 +134,7 @@ impl Doctor {
     pub(crate) async fn examine(&self) -> DoctorReport {
         self.status.clocks.probe_all().await;
         let mut findings = self.members();
+        findings.extend(self.loan());
         findings.extend(self.membership());
         findings.extend(self.refusals());
         findings.extend(self.quorums());
@@ -165,7 +166,7 @@ impl Doctor {
     }
 
     fn others(&self) -> Vec<Member> {
-        let view = self.status.coordinator.view();
+        let view = self.status.coordinator.view().unlent();
         let members = view.members().iter();
         let others = members.filter(|member| member.id != self.status.self_id);
         let proxies = self

@@ -8,7 +8,7 @@ use quorate_core::ring::{Member, Phase, Role, View};
 
 impl Doctor {
     pub(super) fn zones(&self) -> Vec<Finding> {
-        let view = self.status.coordinator.view();
+        let view = self.status.coordinator.view().unlent();
         let findings = [missing_zones, vital_zones, uneven_zones].map(|check| check(&view));
         findings.into_iter().flatten().collect()
     }

@@ -18,12 +18,14 @@ use quorate_core::model::{
     Summary, Version, majority,
 };
 use quorate_core::ring::{Member, MemberState, View};
+use quorate_core::wire::Refusal;
 use quorate_protocol::{
     FirstTry, JointVoters, NearestHomes, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn,
     StandIns, Voters, Want, WriteOp, WritePlan, replica_count,
 };
 
 /// One request in progress.
+#[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
 pub(super) struct Item {
     pub(super) key: Bytes,
     pub(super) hash: u64,
@@ -38,6 +40,8 @@ pub(super) struct Item {
     pub(super) deferred: Option<Deferred>,
     /// A home was not connected, or has another ring: a retry in a moment may succeed.
     pub(super) is_to_retry: bool,
+    /// Stand-ins keep the partition, so an update may find the key unknown.
+    is_lent: bool,
     /// The home that is asked for a final answer.
     pub(super) final_from: Option<usize>,
     pub(super) partial: Option<Box<PartialRead>>,
@@ -306,6 +310,7 @@ impl Item {
             is_contended: homes.others.is_some() && matches!(operation, Op::Expire(_)),
             deferred: None,
             is_to_retry,
+            is_lent: homes.is_lent,
             final_from: nearest.map(|nearest| nearest.first),
             partial,
             wanted: Wanted { level, is_dump },
@@ -414,6 +419,7 @@ impl Item {
             // The homes that have replied can decide by an update, without the missing one.
             Op::Read(_) if self.is_prevented() && self.wanted.level != Level::One => None,
             Op::Read(_) => Some(Earlier::Nothing),
+            Op::Write { op, .. } if op.is_nowhere() && self.is_lent => Some(Earlier::Nothing),
             Op::Write { op, .. } if op.is_undecided() => None,
             Op::Write { op, payload } if op.is_decided() => {
                 Some(Earlier::Decided(Box::new(payload.record(op.version()))))
@@ -512,6 +518,12 @@ impl Item {
                 }
                 Some(Ok(held)) => Outcome::Summary(live(held)),
                 Some(Err(_)) if self.is_prevented() => Outcome::Failed(RequestError::Contended),
+                Some(Err(error)) if self.is_lent && op.is_unvouched() => {
+                    Outcome::Failed(RequestError::Read(QuorumNotMet {
+                        refusal: Some(Refusal::Unknown),
+                        ..*error
+                    }))
+                }
                 Some(Err(error)) => Outcome::Failed(RequestError::Read(*error)),
                 None => unanswered(),
             },
@@ -629,6 +641,7 @@ impl ExpireOp {
 }
 
 /// The home nodes of a key, as a coordinator sees them.
+#[expect(clippy::struct_excessive_bools, reason = "independent of each other")]
 struct Homes<'a> {
     homes: &'a [NodeTag],
     /// Whether each is in the coordinator's own zone.
@@ -637,6 +650,7 @@ struct Homes<'a> {
     own: Option<usize>,
     is_sloppy: bool,
     is_ordered: bool,
+    is_lent: bool,
     /// A read of all of them would make the next one local.
     may_settle: bool,
     owed: Voters,
@@ -667,6 +681,7 @@ impl<'a> Homes<'a> {
             own: homes.iter().position(|&home| home == shared.node.self_tag),
             is_ordered: false,
             is_sloppy: false,
+            is_lent: view.loan(partition).is_some(),
             may_settle: false,
             owed: Voters::NOBODY,
             others: view.others(partition).map(|_| {
@@ -704,7 +719,7 @@ impl<'a> Homes<'a> {
 
     /// Whether one of the homes may complete a read by itself. If this node is one, it has just tried.
     fn may_give_final(&self) -> bool {
-        self.own.is_none() && self.others.is_none() && self.owed == Voters::NOBODY
+        self.own.is_none() && self.others.is_none() && !self.is_lent && self.owed == Voters::NOBODY
     }
 
     fn read(
@@ -782,7 +797,8 @@ impl<'a> Homes<'a> {
 
     /// The write of a client.
     fn first_write(&self, level: Level, need: u8, version: Version, payload: &Payload) -> WriteOp {
-        if payload.value.is_none() || !self.orders(level, need) {
+        // In a loan, the delete of an unknown key is a write like any other.
+        if (payload.value.is_none() && !self.is_lent) || !self.orders(level, need) {
             return self.write(level, need, version);
         }
         let node = version.node.of_writes_sent_once();

@@ -16,6 +16,7 @@ use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::{Next, Slot, refuse_all};
 use quorate_command::{Change, PlainWrite, Reply};
 use quorate_core::model::{Body, Kind, LARGE_COLLECTION_BYTES, Record, Version};
+use quorate_core::wire::Refusal;
 use quorate_protocol::{FirstTry, PlainStep, Presence, QuorumNotMet, Route, UpdateEnd};
 
 /// Runs requests as updates. `admitted` is the turn of the batch that has not finished them, if there was one.
@@ -57,6 +58,13 @@ pub(in crate::coordinator) async fn run(
             slot.next = Next::Take(Route::StandIns);
             continue;
         };
+        let is_unknown = matches!(replied, Err(UpdateError::NotApplied(why)) if why.refusal == Some(Refusal::Unknown));
+        let is_blind = matches!(slot.request.action, Action::Set(_) | Action::Delete);
+        if is_unknown && is_blind && slot.first_try == FirstTry::Skipped && !slot.was_unknown {
+            slot.was_unknown = true;
+            slot.next = Next::Take(Route::Quorum);
+            continue;
+        }
         update.count(replied.is_ok());
         let outcome = match replied {
             Ok(reply) => update.outcome(reply).await,

@@ -144,8 +144,12 @@ impl OrderFacts for Coordinator {
     }
 
     fn may_combine(&self, request: &Request) -> bool {
-        let has_voters =
-            |key: &[u8]| !self.is_mergeable(key) && self.0.node.presence(key, false).has_voters();
+        // One unknown key would fail them all, although a write of it succeeds by itself.
+        let has_voters = |key: &[u8]| {
+            !self.is_mergeable(key)
+                && !self.0.node.is_lent(key)
+                && self.0.node.presence(key, false).has_voters()
+        };
         let fits = match (&request.action, request.barrier()) {
             (_, Some(Barrier::Commands(commands))) => {
                 return commands

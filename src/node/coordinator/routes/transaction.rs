@@ -417,6 +417,7 @@ fn of_query(error: RequestError) -> UpdateError {
         | RequestError::TooLong(_)
         | RequestError::ClockRefused(_)
         | RequestError::Unsaved
+        | RequestError::DeletedUnknown
         | RequestError::Merge(_) => UpdateError::Unanswered,
     }
 }

@@ -211,7 +211,10 @@ impl LocalReads {
         request: &StartedRequest<'_>,
     ) -> Option<SmallVec<NodeTag, 2>> {
         let partition = self.service.partitions.of(request.hash);
-        if view.others(partition).is_some() || self.leases().is_stopping.load(Ordering::SeqCst) {
+        if view.others(partition).is_some()
+            || view.loan(partition).is_some()
+            || self.leases().is_stopping.load(Ordering::SeqCst)
+        {
             return None;
         }
         let own = self.node.self_tag;
