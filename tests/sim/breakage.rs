@@ -235,6 +235,26 @@ pub(crate) enum Breakage {
     ExpiredHintDropped,
     /// A change of expiry without a majority gives the value a new version.
     SloppyExpireRewrites,
+    /// Homes vote without a permit in a ring that lends.
+    LoanWithoutPermits,
+    /// Voters give permits for an earlier epoch.
+    PermitForEarlierEpoch,
+    /// A permit allows any version.
+    PermitWithoutCeiling,
+    /// A loan begins while permits are out.
+    LoanBesidePermits,
+    /// The remaining home's record of a lent key is an answer.
+    LastHomeAnswers,
+    /// An unknown key counts as a missing one.
+    UnknownIsMissing,
+    /// `DEL` of an unknown key replies with a count.
+    UnknownDeleteCounts,
+    /// An expired value leaves no tombstone during a loan.
+    KeepersForget,
+    /// A loan ends although the homes have not copied it.
+    LoanEndsUncopied,
+    /// After most homes have come back empty, the records of the last one stay.
+    LastCopySurvives,
     /// A commit ignores that its term is closed.
     CommitAfterClose,
     /// To close a term erases its writes.
@@ -342,6 +362,20 @@ impl Breakage {
     /// Breakages of the write log, which are patches too.
     pub(crate) const OF_LOGS: [Self; 3] =
         [Self::MajorityOfLogs, Self::LogsUncut, Self::PurgeUnsaved];
+
+    /// Breakages of permits and loans, which are patches too.
+    pub(crate) const OF_LOANS: [Self; 10] = [
+        Self::LoanWithoutPermits,
+        Self::PermitForEarlierEpoch,
+        Self::PermitWithoutCeiling,
+        Self::LoanBesidePermits,
+        Self::LastHomeAnswers,
+        Self::UnknownIsMissing,
+        Self::UnknownDeleteCounts,
+        Self::KeepersForget,
+        Self::LoanEndsUncopied,
+        Self::LastCopySurvives,
+    ];
 
     /// Breakages of standing grants.
     pub(crate) const OF_STANDING: [Self; 16] = [

@@ -17,7 +17,10 @@ fn each_breakage_within_nodes_has_a_patch_that_applies() {
     assert!(output.status.success(), "{problem}");
     let patched = String::from_utf8(output.stdout).unwrap();
     let patched = Vec::from_iter(patched.lines().map(Breakage::named));
-    let all = Breakage::OF_RUNNERS.into_iter().chain(Breakage::OF_LOGS);
+    let all = Breakage::OF_RUNNERS
+        .into_iter()
+        .chain(Breakage::OF_LOGS)
+        .chain(Breakage::OF_LOANS);
     assert_eq!(patched, Vec::from_iter(all.map(Some)));
 }
 
@@ -29,4 +32,5 @@ fn patched_breakages_are_noticed() {
     }
     are_noticed_alone(Family::Queues, Breakage::OF_RUNNERS);
     are_noticed_alone(Family::Crashes, Breakage::OF_LOGS);
+    are_noticed_alone(Family::StandIns, Breakage::OF_LOANS);
 }
