@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::time_point::TimePoint;
 use super::times::{
     LATE_FACTOR, LATE_MAX, LATE_MIN, NEWS_FOR, NO_VOTE_FOR, PROBED_EVERY, SLOW_MAX, SLOW_MIN,
-    UNWATCHED_MAX, absent_after, late_after,
+    STORES_FOR, UNWATCHED_MAX, absent_after, late_after,
 };
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::ring::View;
@@ -191,6 +191,19 @@ impl<T: TimePoint> Contacts<T> {
         self.peers().entry(peer).or_default().syncs_until = Some(now + NO_VOTE_FOR);
     }
 
+    /// A peer has stored an undecided write while it syncs. Nobody knows then whether that counts, so a `SET` that meets another
+    /// one would be uncertain. For 0.4.0; goes in 0.6.0.
+    pub fn on_stored(&self, peer: NodeTag, now: T) {
+        self.peers().entry(peer).or_default().stores_until = Some(now + STORES_FOR);
+    }
+
+    /// Whether a peer has done that lately, and should get writes only when they are decided.
+    pub fn has_stored(&self, peer: NodeTag, now: T) -> bool {
+        self.peers()
+            .get(&peer)
+            .is_some_and(|peer| peer.stores_until > Some(now))
+    }
+
     /// Whether a peer has replied lately that it has not synced yet.
     pub(super) fn is_syncing(&self, peer: NodeTag, now: T) -> bool {
         self.peers()
@@ -313,6 +326,8 @@ struct Peer<T> {
     /// The time until which the peer is not expected to vote.
     votes_from: Option<T>,
     syncs_until: Option<T>,
+    /// See [`Contacts::on_stored`].
+    stores_until: Option<T>,
 
     /// Until then other homes are preferred as proposers.
     avoided_until: Option<T>,
@@ -331,6 +346,7 @@ impl<T> Default for Peer<T> {
             unreachable: None,
             votes_from: None,
             syncs_until: None,
+            stores_until: None,
 
             avoided_until: None,
         }

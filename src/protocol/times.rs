@@ -85,6 +85,9 @@ pub const AVOIDED_MAX: Duration = Duration::from_secs(1);
 pub const CUT_OFF_FOR: Duration = Duration::from_millis(100);
 /// A refusal to vote is remembered for this long. A node that has started does not vote for some seconds.
 pub(crate) const NO_VOTE_FOR: Duration = Duration::from_secs(1);
+
+/// For how long a home that has stored an undecided write while it syncs is not sent another. For 0.4.0; goes in 0.6.0.
+pub(crate) const STORES_FOR: Duration = Duration::from_secs(10);
 /// A peer that was not asked for longer may have been back meanwhile.
 pub(crate) const UNWATCHED_MAX: Duration = Duration::from_secs(1);
 /// A node that restarts or resumes is connected and seen again well within this time. Until then, retries may help.

@@ -194,6 +194,14 @@ impl Batch {
         let may_restamp =
             matches!(&state.items[item].operation, Op::Write { op, .. } if op.may_restamp());
         let is_overtaken = is_superseded && may_restamp && state.has_later_write(item);
+        if matches!(reply, ReplicaReply::Stored)
+            && let Some(home) = self.view.homes(state.items[item].partition).get(replica)
+        {
+            self.shared
+                .node
+                .contacts
+                .on_stored(*home, state.now.monotonic);
+        }
         let flushed = self.shared.node.flushes.of(&state.items[item].key);
         let Op::Write { op, payload } = &mut state.items[item].operation else {
             return;

@@ -44,12 +44,21 @@ impl Batch {
             return state.leave_to_update(number);
         }
         let homes = self.homes_of(&state.items[number]);
-        if let Op::Write { op, .. } = &mut state.items[number].operation
-            && !self.down.is_empty()
-        {
-            op.spare(Voters::those(homes.len(), |home| {
-                !self.is_reachable(homes[home])
-            }));
+        let node = &self.shared.node;
+        let now = state.now.monotonic;
+        if let Op::Write { op, .. } = &mut state.items[number].operation {
+            if homes
+                .iter()
+                .any(|home| !self.down.is_empty() && !self.is_reachable(*home))
+            {
+                op.spare(Voters::those(homes.len(), |home| {
+                    !self.is_reachable(homes[home])
+                }));
+            } else if node.versions.has_older_callers() {
+                op.spare(Voters::those(homes.len(), |home| {
+                    node.contacts.has_stored(homes[home], now)
+                }));
+            }
         }
         // The local copy first: if it is newer than this write, that is known before anything is
         // sent.
