@@ -528,6 +528,12 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     run_seed(seed, simulate(seed, breakage))
 }
 
+fn start(seed: u64, nodes: u8, plan: Plan) -> Cluster {
+    let mut cluster = Cluster::evicting_only_when_full(seed, nodes, plan);
+    (0..cluster.nodes.len()).for_each(|node| cluster.start_node(node, &Memory::Nothing));
+    cluster.with_sidecars(seed, plan.breakage.is_none())
+}
+
 async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
     let rng = SeededRng::from_seed(seed);
     let nodes = 3 + (rng.next_u64() % 3) as u8;
@@ -551,9 +557,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         has_ring_changes: ring::changes_in(seed, breakage),
         has_all_changes: false,
     };
-    let mut cluster = Cluster::evicting_only_when_full(seed, nodes, plan);
-    (0..cluster.nodes.len()).for_each(|node| cluster.start_node(node, &Memory::Nothing));
-    let cluster = cluster.with_sidecars(seed, plan.breakage.is_none());
+    let cluster = start(seed, nodes, plan);
     let network = cluster.network.clone();
     // As in QUIC. The duplicate of an update that was not applied could still be applied.
     network.deliver_once();
