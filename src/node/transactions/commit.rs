@@ -156,8 +156,7 @@ impl Transactions {
             ))));
         }
         self.make_room_ahead(bytes).await;
-        // Keepers know nothing of the locks from before their loan.
-        if self.may_be_cut(slot) || self.0.node.view.borrow().last_loan() != slot.last_loan {
+        if self.may_have_lost_locks(slot) {
             return Err(RetryReason::Conflict);
         }
         let step = |step| updater.step(id.decision_key(), step, self.step_deadline());

@@ -46,6 +46,11 @@ impl Transactions {
         }
     }
 
+    /// Whether the locks of the attempt that has this slot may be gone. Keepers know nothing of those from before their loan.
+    pub(super) fn may_have_lost_locks(&self, slot: &DecisionSlot) -> bool {
+        self.may_be_cut(slot) || self.0.node.view.borrow().last_loan() != slot.last_loan
+    }
+
     /// Whether there may have been a cut since a slot was taken.
     pub(super) fn may_be_cut(&self, slot: &DecisionSlot) -> bool {
         self.follow_cuts();

@@ -39,7 +39,7 @@ impl CommitGroup<'_> {
         let run = Box::pin(async {
             let ended = loop {
                 match self
-                    .commit_group(id, &mut term, &mut locks, &mut claims)
+                    .commit_group(id, &slot, &mut term, &mut locks, &mut claims)
                     .await
                 {
                     // It may fit into a term of its own.
@@ -70,6 +70,7 @@ impl CommitGroup<'_> {
     async fn commit_group(
         &mut self,
         id: TransactionId,
+        slot: &DecisionSlot,
         term: &mut Term<Instant>,
         locks: &mut LockSet<'_>,
         claims: &mut Vec<KeyClaim>,
@@ -81,6 +82,9 @@ impl CommitGroup<'_> {
             return Ok(term.commits() > 0);
         }
         let writes = transactions.writes_so_far(term, locks).await?;
+        if transactions.may_have_lost_locks(slot) {
+            return Err(RetryReason::Conflict);
+        }
         let is_open = transactions.extend(id, term, writes, locks).await?;
         self.after_commit(&replies).publish().await;
         self.count(&replies);
