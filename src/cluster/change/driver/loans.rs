@@ -12,7 +12,7 @@ use crate::epoch::permits::{ask_for_census, own_loan_census};
 use crate::image::holders;
 use quorate_core::ring::{LoanStage, Loans, Phase, RingRecord, View};
 use quorate_core::wire::{LoanCensus, Operation};
-use quorate_protocol::loan::{LOANS_SINCE, LoanSurvey, can_lend, deserted};
+use quorate_protocol::loan::{LOANS_SINCE, LoanSurvey, RETURN_MAX, ReturnPace, can_lend, deserted};
 
 impl RingChanges {
     /// Whether the ring of this epoch should demand permits and make loans. `None`: its members disagree, or have not said.
@@ -121,20 +121,24 @@ impl RingChanges {
             self.has_seen_all.load(Ordering::Relaxed) || self.now() >= self.started + ABANDON_AFTER;
         let wanted =
             Vec::from_iter(deserted(&view, |home| view.is_reachable(home)).filter(|_| has_started));
+        let pace = &mut seen.return_pace;
         let next = survey
             .opening()
             .or_else(|| {
-                let next = survey.ending(lasts >= RETURN_MAX)?;
-                seen.return_doublings = match lasts < RETURN_BRIEF && !next.open_loans().is_empty()
-                {
-                    true => (seen.return_doublings + 1).min(DOUBLINGS_MAX),
-                    false => seen.return_doublings / 2,
-                };
+                let next = survey.ending(lasts >= pace.time_max())?;
+                let stuck = survey.stuck();
+                if stuck.is_some() {
+                    warn!("homes have not copied their lent partitions in time: check their memory, disks and network");
+                }
+                pace.on_step(lasts, stuck);
+                if next.open_loans().is_empty() {
+                    *pace = ReturnPace::default();
+                }
                 Some(next)
             })
             .or_else(|| survey.closing(wanted.iter().copied()))
             .or_else(|| survey.voiding())
-            .or_else(|| survey.returning(self.returned_at_once(&view) << seen.return_doublings));
+            .or_else(|| survey.returning(pace.count(self.returned_at_once(&view), lasts), pace.failed()));
         let Some(next) = next else {
             let is_soon = is_between
                 || (!wanted.is_empty() && survey.present.len() >= self.quorum.n().into());
@@ -213,10 +217,5 @@ fn log_loans(before: &RingRecord, after: &RingRecord) {
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// After this time, keepers go on with the partitions that their homes have not copied.
-const RETURN_MAX: Duration = Duration::from_secs(5);
-/// After a shorter step, the next one returns twice as many partitions.
-const RETURN_BRIEF: Duration = Duration::from_millis(150);
-const DOUBLINGS_MAX: u32 = 12;
 /// About what homes copy in a fraction of a second.
 const RETURN_BYTES: u64 = 8 * 1024 * 1024;

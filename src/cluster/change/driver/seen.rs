@@ -11,6 +11,7 @@ use quorate_core::ring::{
     Difference, LossState, Member, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share,
     View,
 };
+use quorate_protocol::loan::ReturnPace;
 use quorate_protocol::{RingProgresses, is_blocked, may_abort, may_advance, may_roll_back};
 
 /// What the task remembers between two rounds.
@@ -23,8 +24,7 @@ pub(super) struct Seen {
     pub(super) broken_since: Option<(u64, Instant)>,
     /// Since when the loans have been at their present stages, and in which epoch.
     pub(super) loan_since: Option<(u64, Instant)>,
-    /// How often the number of partitions that return at once was doubled.
-    pub(super) return_doublings: u32,
+    pub(super) return_pace: ReturnPace,
     /// The partitions that too few homes have had in each census since then, in a ring that waits for lost members.
     pub(super) lacking: BTreeSet<PartitionId>,
     /// The nodes that could be in the ring, and since when these are the ones.

@@ -1,8 +1,11 @@
 //! When a ring lends partitions to stand-ins, and when it takes them back. `docs/design/loans.md` has the argument.
 
+mod pace;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use pace::{RETURN_MAX, ReturnPace};
 use quorate_core::model::{HlcTime, NodeTag, PartitionId, Quorum, majority};
 use quorate_core::ring::{Loan, LoanStage, Loans, Phase, RingMember, RingRecord, View};
 use quorate_core::wire::{Keeping, LoanCensus};
@@ -93,19 +96,16 @@ impl LoanSurvey<'_> {
         Some(self.next(|open| open[place] = loan))
     }
 
-    /// The epoch that stops the keepers of some partitions whose homes are back, at most `count_max`.
+    /// The epoch that stops the keepers of some partitions whose homes are back: at most `count_max`, and first those after `last`.
     #[must_use]
-    pub fn returning(&self, count_max: usize) -> Option<RingRecord> {
+    pub fn returning(&self, count_max: usize, last: Option<PartitionId>) -> Option<RingRecord> {
         self.place_of(LoanStage::Returning)
             .is_none()
             .then_some(())?;
         self.lent().find_map(|(place, loan)| {
-            let may_return = |(partition, keepers): &(&PartitionId, &Vec<NodeTag>)| {
-                self.count(keepers, **partition, Keeping::Complete) >= copies_needed(keepers.len())
-                    && self.is_so_at_most_homes(**partition, |census| &census.ready)
-            };
-            let due = loan.keepers.iter().filter(may_return).take(count_max);
-            let due = BTreeSet::from_iter(due.map(|(partition, _)| *partition));
+            let mut due = Vec::from_iter(self.returnable(loan));
+            due.sort_by_key(|partition| Some(*partition) <= last);
+            let due = BTreeSet::from_iter(due.into_iter().take(count_max));
             (!due.is_empty()).then(|| {
                 self.next(|open| {
                     let returning = open[place].split_off(&due, LoanStage::Returning, self.epoch());
@@ -121,14 +121,22 @@ impl LoanSurvey<'_> {
     pub fn ending(&self, is_late: bool) -> Option<RingRecord> {
         let place = self.place_of(LoanStage::Returning)?;
         let returning = self.record.open_loans()[place].keepers.keys().copied();
-        let left = returning
-            .filter(|partition| !self.is_so_at_most_homes(*partition, |census| &census.copied));
-        let left = BTreeSet::from_iter(left);
+        let left = BTreeSet::from_iter(returning.filter(|partition| !self.is_copied(*partition)));
         (left.is_empty() || is_late).then(|| {
             self.next(|open| {
                 open[place] = open[place].split_off(&left, LoanStage::Lent, self.epoch());
             })
         })
+    }
+
+    /// The last returning partition that most homes have not copied, although they and enough keepers are there.
+    #[must_use]
+    pub fn stuck(&self) -> Option<PartitionId> {
+        let loan = &self.record.open_loans()[self.place_of(LoanStage::Returning)?];
+        let returnable = self.returnable(loan);
+        returnable
+            .filter(|partition| !self.is_copied(*partition))
+            .max()
     }
 
     /// The epoch that empties the partitions whose keepers are back with too few copies. A lost record may have replaced any
@@ -151,6 +159,20 @@ impl LoanSurvey<'_> {
                 .emptying(self.clock, lost)
                 .with_loans(Some(loans)),
         )
+    }
+
+    /// The partitions of a loan that have most homes ready, and enough keepers to copy from.
+    fn returnable(&self, loan: &Loan) -> impl Iterator<Item = PartitionId> {
+        let may_return = |(partition, keepers): &(&PartitionId, &Vec<NodeTag>)| {
+            self.count(keepers, **partition, Keeping::Complete) >= copies_needed(keepers.len())
+                && self.is_so_at_most_homes(**partition, |census| &census.ready)
+        };
+        let returnable = loan.keepers.iter().filter(may_return);
+        returnable.map(|(partition, _)| *partition)
+    }
+
+    fn is_copied(&self, partition: PartitionId) -> bool {
+        self.is_so_at_most_homes(partition, |census| &census.copied)
     }
 
     /// The first n present nodes of a partition's preference list. `None`: most homes are among them, or there are fewer.
@@ -323,7 +345,7 @@ mod tests {
                 ring.record = ring.survey("- - p p p").opening().unwrap();
             }
             if stage == LoanStage::Returning {
-                ring.record = ring.survey("h - hK K K").returning(1).unwrap();
+                ring.record = ring.survey("h - hK K K").returning(1, None).unwrap();
             }
             ring
         }
@@ -367,11 +389,13 @@ mod tests {
         let lent = Ring::at(LoanStage::Lent);
         // A home that has restarted as a keeper lacks the old records.
         for words in ["- - hK K K", "h - K K K", "h h hK S S"] {
-            assert_eq!(lent.survey(words).returning(1), None, "{words}");
+            assert_eq!(lent.survey(words).returning(1, None), None, "{words}");
         }
         let returning = Ring::at(LoanStage::Returning);
         let one = returning.survey("h h hcK K K");
         assert_eq!(stages(one.ending(false)), None);
+        assert_eq!(one.stuck(), Some(ONLY));
+        assert_eq!(returning.survey("- - hcK K K").stuck(), None);
         assert_eq!(stages(one.ending(true)), Some(vec![LoanStage::Lent]));
         assert_eq!(
             stages(returning.survey("hc h hcK K K").ending(false)),
