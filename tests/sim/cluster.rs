@@ -305,7 +305,7 @@ pub(crate) struct Cluster {
     pub(crate) more_settings: Vec<String>,
     pub(crate) choices: Choices,
     board: MemoryBoard,
-    plan: Plan,
+    pub(crate) plan: Plan,
 }
 
 /// The parameters of a cluster besides the seed.
@@ -462,6 +462,13 @@ impl Cluster {
     }
 
     pub(crate) fn start_node(&mut self, number: usize, memory: &Memory) {
+        // The previous release cannot read an epoch that demands permits, so nobody rolls back from there.
+        let keepers = (0..self.nodes.len())
+            .filter_map(|node| self.status(node)?.membership.keeper()?.record());
+        let lends = keepers
+            .chain(self.epochs.last().cloned())
+            .any(|record| record.loans().is_some());
+        self.has_previous_release &= !lends;
         let node = &mut self.nodes[number];
         node.epoch += 1;
         let is_new = matches!(memory, Memory::Nothing);

@@ -357,11 +357,15 @@ impl Restart {
             .clone()
             .filter(|image| image.sections.contains_key(&partition));
         drop(found);
-        let logged =
-            log.map(|log| log.read(partition, &self.log.cuts(), self.work_bytes(), self.hasher));
-        let sets = logged
-            .into_iter()
-            .chain(image.map(|image| image.read(partition, self.hasher)));
+        let logged = log.map(|log| {
+            let read = log.read(partition, &self.log.cuts(), self.work_bytes(), self.hasher);
+            read.inspect_err(|flaw| self.report_log(flaw))
+        });
+        let imaged = image.map(|image| {
+            let read = image.read(partition, self.hasher);
+            read.inspect_err(|flaw| self.report(flaw))
+        });
+        let sets = logged.into_iter().chain(imaged);
         sets.collect::<Result<Vec<_>, _>>()
             .ok()
             .filter(|sets| !sets.is_empty())

@@ -28,15 +28,23 @@ impl Restorer {
         begins_at: tokio::time::Instant,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            let clock = &self.node.env.clock;
             let mut views = self.node.view.clone();
+            let mut measures_at = clock.monotonic();
             while views
                 .wait_for(|view| !view.loans().is_empty())
                 .await
                 .is_ok()
             {
                 let view = Arc::clone(&views.borrow_and_update());
+                let begun = clock.monotonic();
+                if begun >= measures_at {
+                    self.aside(|this| this.replica.measure_loans()).await;
+                    let took = clock.monotonic() - begun;
+                    measures_at = begun + (took * MEASURING_SHARE).max(MEASURE_AFTER);
+                }
                 for loan in view.loans() {
-                    if self.node.env.clock.monotonic() >= begins_at {
+                    if clock.monotonic() >= begins_at {
                         Box::pin(self.catch_up_as_keeper(loan, &view)).await;
                     }
                     if loan.stage == LoanStage::Returning {
@@ -60,34 +68,34 @@ impl Restorer {
             return false;
         }
         let storing = self.storing();
-        for (partition, lent) in loading {
-            let is_saved = self.restart.read_kept(partition).is_some_and(|sets| {
-                sets.iter().all(|saved| {
-                    let records = saved
-                        .records()
-                        .filter(|(_, saved)| saved.record.version > lent.since);
-                    let records = Vec::from_iter(records.map(|(state, saved)| (state.hash, saved)));
-                    let bytes = records
-                        .iter()
-                        .map(|(_, saved)| saved.key.len() + saved.record.value_bytes());
-                    lending.on_restored(bytes.sum::<usize>() as u64);
-                    let has_all = storing.store_all(records);
-                    self.replica
-                        .merge_floor(partition, saved.floor, |_| true, storing.wall);
-                    has_all
-                })
+        // Without room a keeper goes on loading. If it reported that it has nothing, the ring might empty the partition.
+        let has_all = loading.into_iter().all(|(partition, lent)| {
+            let Some(sets) = self.restart.read_kept(partition) else {
+                lending.raise(partition, lent.opened_in, Keeping::Nothing);
+                return true;
+            };
+            let has_all = sets.iter().all(|saved| {
+                let records = saved
+                    .records()
+                    .filter(|(_, saved)| saved.record.version > lent.since);
+                storing.store_all(records.map(|(state, saved)| (state.hash, saved)))
             });
-            lending.raise(
-                partition,
-                lent.opened_in,
-                if is_saved {
-                    Keeping::Saved
-                } else {
-                    Keeping::Nothing
-                },
-            );
+            if has_all {
+                let floor = sets
+                    .iter()
+                    .map(|saved| saved.floor)
+                    .max()
+                    .unwrap_or_default();
+                self.replica
+                    .merge_floor(partition, floor, |_| true, storing.wall);
+                lending.raise(partition, lent.opened_in, Keeping::Saved);
+            }
+            has_all
+        });
+        if !has_all {
+            self.warn_if_full();
         }
-        true
+        has_all
     }
 
     /// Each acknowledged write is on one of the other keepers, or on this node's disk.
@@ -274,4 +282,7 @@ impl Restorer {
 }
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+const MEASURE_AFTER: Duration = Duration::from_secs(1);
+/// Measuring what a keeper holds takes at most one part in so many of a processor.
+const MEASURING_SHARE: u32 = 20;
 const PARTITIONS_AT_ONCE: usize = 512;

@@ -199,7 +199,7 @@ pub struct RecordPages {
 pub struct PageReader {
     /// Locked while pages are read, so that no list replaces a newer one. Requests never wait for it.
     unfinished: Mutex<Listings>,
-    /// The same for those who ask this node as a keeper.
+    /// The listings of nodes that copy from this one as the keeper of a loan.
     unfinished_loans: Mutex<Listings>,
     /// Where sealed partitions are read.
     pub restart: OnceLock<Arc<Restart>>,

@@ -63,6 +63,7 @@ impl Restorer {
             {
                 sleep(RELEASE_INTERVAL).await;
             }
+            self.replica.set_waiting_for_room(false);
         })
     }
 
@@ -340,10 +341,8 @@ impl Restorer {
                 } else if replica.begun(partition) != begun {
                     // The ring has cleared it meanwhile, and must find it empty.
                     replica.begin(&[partition]);
-                } else if !replica.has_room(1) && replica.set_waiting_for_room(true) {
-                    warn!(
-                        "the saved records do not fit into memory: stop this node, and raise max_memory"
-                    );
+                } else {
+                    self.warn_if_full();
                 }
             }
             SealStep::Unseal => {
@@ -353,6 +352,13 @@ impl Restorer {
                 replica.seals.set(partition, false);
             }
             SealStep::Restore | SealStep::Wait | SealStep::Ask(_) => {}
+        }
+    }
+
+    /// Saved records could not be stored. Says so once, if the cause is memory.
+    pub(super) fn warn_if_full(&self) {
+        if !self.replica.has_room(1) && self.replica.set_waiting_for_room(true) {
+            warn!("the saved records do not fit into memory: stop this node, and raise max_memory");
         }
     }
 

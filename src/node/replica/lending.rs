@@ -2,7 +2,7 @@
 //!
 //! The records of a loan share the store with those of the homes, and differ from them by their versions alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -10,13 +10,15 @@ use super::Replica;
 use quorate_core::model::{HashedKey, Millis, NodeTag, PartitionId, RecordRef, Version};
 use quorate_core::ring::{Loan, LoanStage};
 use quorate_core::wire::{Keeping, Refusal};
+use quorate_env::give_way;
+use quorate_store::Store;
 
 /// The lent partitions.
 #[derive(Debug, Default)]
 pub struct Lending {
     has_any: AtomicBool,
     partitions: RwLock<BTreeMap<PartitionId, Lent>>,
-    /// The length of the first record of each kept key that was set in a loan.
+    /// The memory of the kept keys that were set in loans: as last measured, plus about that of the new ones since.
     new_bytes: AtomicU64,
 }
 
@@ -89,11 +91,6 @@ impl Lending {
         if let Some(lent) = self.write().get_mut(&partition) {
             lent.is_copied |= lent.changed_in == changed_in;
         }
-    }
-
-    /// Counts records that have come back from the disk towards the limit for loans.
-    pub fn on_restored(&self, bytes: u64) {
-        self.new_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Records of a partition were lost.
@@ -222,13 +219,32 @@ impl Replica {
             })
     }
 
+    /// Measures the kept keys that were set in loans. It visits all records near those, so it must not run on a thread that serves requests.
+    pub fn measure_loans(&self) {
+        let mut kept = self.lending.all();
+        kept.retain(|_, lent| lent.keeping.is_some());
+        let groups = BTreeSet::from_iter(kept.keys().map(|partition| Store::group(*partition)));
+        let mut bytes = 0;
+        for group in groups {
+            give_way();
+            self.store.sizes(group, |sized| {
+                let lent = kept.get(&sized.partition);
+                let is_new = lent.is_some_and(|lent| sized.record.version > lent.since);
+                if is_new && self.never_evicts(sized.key) {
+                    bytes += sized.stored_bytes;
+                }
+            });
+        }
+        self.lending.new_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Refuses a new kept key in a lent partition, once those take a quarter of the memory. The rest is for this node's own keys.
     pub(crate) fn admit_lent(
         &self,
         key: HashedKey<'_>,
         record: RecordRef<'_>,
     ) -> Result<(), Refusal> {
-        if !self.is_unknown(key) {
+        if !self.is_unknown(key) || !self.never_evicts(key.bytes) {
             return Ok(());
         }
         let new_bytes = &self.lending.new_bytes;

@@ -514,6 +514,7 @@ impl Replica {
         self.admit(proposal.record, wall)?;
         let bytes = ready.as_ref().map_or_default(ReadyRecord::value_bytes);
         self.check_room(key, proposal.record, bytes, wall)?;
+        self.admit_lent(key, proposal.record)?;
         if !self.votes(key.partition, voting) {
             // This node may have promised another ballot before it restarted without its data, so
             // it must not vote. It stores the record all the same, unless no majority has promised its ballot.

@@ -4,6 +4,7 @@ pub(crate) mod cases;
 mod forgotten;
 mod history;
 pub(crate) mod loans;
+mod memory;
 pub(crate) mod splits;
 
 use quorate::model::Millis;
