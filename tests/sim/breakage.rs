@@ -255,6 +255,18 @@ pub(crate) enum Breakage {
     LoanEndsUncopied,
     /// After most homes have come back empty, the records of the last one stay.
     LastCopySurvives,
+    /// A `SET` that a majority may have accepted is written again.
+    SetRepeated,
+    /// A voter that has restarted does not wait for the permits of its last run.
+    VoterForgetsPermits,
+    /// Keepers take versions from before their loan.
+    KeepersTakeOldVersions,
+    /// One home with a copy ends a loan.
+    OneCopyEndsLoan,
+    /// A home copies a loan from one keeper.
+    LoanCopiedFromOne,
+    /// A home that has restarted as a keeper counts as having the old records.
+    KeeperCountsAsHome,
     /// A commit ignores that its term is closed.
     CommitAfterClose,
     /// To close a term erases its writes.
@@ -364,7 +376,7 @@ impl Breakage {
         [Self::MajorityOfLogs, Self::LogsUncut, Self::PurgeUnsaved];
 
     /// Breakages of permits and loans, which are patches too.
-    pub(crate) const OF_LOANS: [Self; 10] = [
+    pub(crate) const OF_LOANS: [Self; 16] = [
         Self::LoanWithoutPermits,
         Self::PermitForEarlierEpoch,
         Self::PermitWithoutCeiling,
@@ -375,6 +387,12 @@ impl Breakage {
         Self::KeepersForget,
         Self::LoanEndsUncopied,
         Self::LastCopySurvives,
+        Self::SetRepeated,
+        Self::VoterForgetsPermits,
+        Self::KeepersTakeOldVersions,
+        Self::OneCopyEndsLoan,
+        Self::LoanCopiedFromOne,
+        Self::KeeperCountsAsHome,
     ];
 
     /// Breakages of standing grants.

@@ -1,12 +1,15 @@
 //! One short history for each rule. The seed chooses it, and its timing.
 
 use quorate::cluster::change::requests::RingRequest;
-use quorate::model::{HlcTime, Millis};
+use quorate::model::{Expiry, HlcTime, Kind, Millis, RecordRef};
+use quorate::node::calls::collector::Collector;
+use quorate::wire::call;
+use serde_bytes::Bytes as ByteSlice;
 use tokio::time::sleep;
 
 use super::evict;
 use crate::breakage::Breakage;
-use crate::cluster::Memory;
+use crate::cluster::{Memory, now};
 use crate::crashes::LOGGED;
 use crate::decisions::split;
 use crate::deployed::{Deployed, SECOND};
@@ -21,12 +24,15 @@ use crate::seeds::{Family, series};
 /// - `split 034`: these nodes and A are on one side, the rest on the other.
 /// - `cut 034`: the same, without a wait. `blind`: only the next node that would lead is cut off from the homes 0 and 1.
 /// - `fail 01`, `ahead 01`, `deaf 2`: the disks of these nodes fail, their clocks jump ahead, or B does not reach them.
-/// - `epoch 1`: that is the last one.
+/// - `epoch 1`: that is the last one. `lent`: the key is on loan.
+/// - `unread 01-234`: the first nodes cannot copy from the others, until `unread`.
+/// - `forget`: the two present voters that do not lead restart. `outdated 3`: a write from before the loan reaches this keeper.
+/// - `race`: one home accepts B's `SET` of `v` unnoticed, and another gets it only after A has read it and has set `u`.
 /// - `crash 01`, `stop 01`, `start 01`, `force 01`: these nodes are killed, stopped, started, or removed by force.
 /// - `hold`, `release`: stand-ins cannot call homes meanwhile, as behind a long backlog.
 /// - `hints 2`: so many are stored.
 /// - `end`: everything heals, hints are delivered, and the homes agree.
-const CASES: [&str; 49] = [
+const CASES: [&str; 55] = [
     // The side without most voters gives no answer, and the other one knows no old key.
     "kept, A SET k ann, split 01, B DEL k = -UNCERTAIN, A GET k = -NOQUORUM, B GET k = nil, end, A GET k = nil",
     "kept, A SET k old, split 01, A SET k new = -NOQUORUM, B GET k = UNKNOWN, B EXISTS k = UNKNOWN, end, B GET k = old",
@@ -97,6 +103,16 @@ const CASES: [&str; 49] = [
     // What the remaining home has missed comes from the other keepers, even if it has expired.
     "kept, A SET k old, split 01, deaf 2, B SET k new, end, A GET k = new",
     "kept, A SET k old, split 01, deaf 2, B SET k new EX 2, wait 150, end, A GET k = nil",
+    // A `SET` takes effect once.
+    "kept, race, A GET k = u",
+    // Voters that have restarted wait for the permits that they may have given.
+    "kept, A SET k old, blind, cut 01, forget, epoch 1, wait 5, B SET k new, end, A GET k = new",
+    // Keepers take no version from before the loan.
+    "kept, split 01, outdated 3, B GET k = UNKNOWN",
+    // A loan lasts until most homes have the old records, and have copied from most keepers.
+    "kept, A SET k old, split 01, B SET k new, unread 01-234, heal, lent, unread, end, A GET k = new",
+    "kept, A SET k old, split 01, deaf 2, B SET k new, unread 012-34, heal, lent, unread, end, A GET k = new",
+    "unsaved, A SET k old, split 01, B SET j new, crash 2, start 2, split 1, lent, end, A MGET k j = old new",
 ];
 
 #[test]
@@ -190,6 +206,29 @@ impl Case {
                 let stored = ring.cluster().hints().to_string();
                 (stored == count).ok_or_else(|| format!("there are {stored}"))?;
             }
+            ("lent", _) => {
+                let cluster = ring.cluster();
+                let view = cluster.status(self.places[2]).unwrap().coordinator.view();
+                view.loan(cluster.hashed(b"k").partition)
+                    .ok_or("it is not")?;
+            }
+            ("unread", places) => {
+                let (from, to) = places.split_once('-').unwrap_or_default();
+                let cluster = ring.cluster();
+                let tags = |places| self.nodes(places).map(|node| cluster.tag(node));
+                let links = tags(from).flat_map(|from| tags(to).map(move |to| (from, to)));
+                cluster.network.lock().lost_bulk = links.collect();
+            }
+            ("forget", _) => {
+                let leader = self.nodes("234").min().unwrap();
+                for node in self.nodes("234").filter(|node| *node != leader) {
+                    ring.cluster_mut().crash(node);
+                    ring.cluster_mut().start_node(node, &Memory::Kept);
+                }
+                sleep(SECOND * 5 / 2).await;
+            }
+            ("outdated", place) => self.send_outdated(self.nodes(place).sum()).await?,
+            ("race", _) => self.race().await?,
             ("restart", _) => self.restart_each().await,
             ("end", _) => {
                 self.heal();
@@ -251,6 +290,57 @@ impl Case {
         }
         self.wait(if event == "ahead" { 0 } else { 12 }).await;
         Ok(())
+    }
+
+    /// Sends a keeper a `SET` of `k` with the last version before its loan, which it must not store.
+    async fn send_outdated(&self, keeper: usize) -> Result<(), String> {
+        let status = self.ring.cluster().status(keeper).unwrap().clone();
+        let key = self.ring.cluster().hashed(b"k");
+        let version = status.replica.lending.of(key.partition).unwrap().since;
+        let record = RecordRef {
+            version,
+            expiry: Expiry { version, at: None },
+            value: Some(b"outdated"),
+            kind: Kind::String,
+            covers: false,
+        };
+        let sender = self
+            .ring
+            .cluster()
+            .status(self.ring.proxies[1])
+            .unwrap()
+            .clone();
+        let node = sender.coordinator.node();
+        let mut operations = node.frame(node.env.clock.wall());
+        operations.push(call::WriteOnce {
+            key: ByteSlice::new(b"k"),
+            record: record.into(),
+        });
+        let (collector, mut replies) = Collector::new(1, |_| Ok(()));
+        collector.call(node, status.self_id.tag(), &operations, now() + SECOND);
+        drop(collector);
+        replies.recv().await.ok_or("there is no reply")?;
+        let held = status.replica.summary(key);
+        held.is_none().ok_or_else(|| format!("it holds {held:?}"))
+    }
+
+    async fn race(&self) -> Result<(), String> {
+        let [a, b] = self.ring.proxies;
+        let network = self.ring.cluster().network.clone();
+        let [from, late, silent] =
+            [b, self.places[1], self.places[2]].map(|node| self.ring.cluster().tag(node));
+        network.set_delay(from, late, SECOND / 25);
+        network.cut(silent, from, true);
+        let others = async {
+            sleep(SECOND / 200).await;
+            self.expect(a, "GET k = v").await?;
+            self.expect(a, "SET k u;GET k = u").await
+        };
+        let (reply, read) = tokio::join!(biased; self.ring.send(b, "SET k v"), others);
+        read?;
+        reply
+            .starts_with("-UNCERTAIN")
+            .ok_or_else(|| format!("the reply is {reply}"))
     }
 
     fn nodes(&self, places: &str) -> impl Iterator<Item = usize> {

@@ -11,6 +11,8 @@ pub(super) type Value = Vec<u64>;
 pub(super) enum Effect {
     Read,
     Set,
+    /// The value may expire at any time.
+    SetBriefly,
     SetIfMissing,
     Append,
     Delete,
@@ -36,7 +38,7 @@ impl Call {
             .then(|| match self.effect {
                 Effect::SetIfMissing if !old.is_empty() => old.clone(),
                 Effect::Read => old.clone(),
-                Effect::Set | Effect::SetIfMissing => vec![self.id],
+                Effect::Set | Effect::SetBriefly | Effect::SetIfMissing => vec![self.id],
                 Effect::Append => [old, &[self.id][..]].concat(),
                 Effect::Delete => Vec::new(),
             })
@@ -58,9 +60,12 @@ pub(super) fn check(calls: &[Call], may_evict: bool) -> Result<(), String> {
         .filter_map(|call| Some((call, call.ended.or_else(|| first_seen(call.id))?)));
     let mut sure = Vec::from_iter(sure);
     sure.sort_by_key(|(call, _)| call.id);
-    let failed = calls
-        .iter()
-        .filter(|call| call.ended.is_none() && call.effect == Effect::Delete);
+    let is_brief = |call: &&Call| call.effect == Effect::SetBriefly;
+    let brief = BTreeSet::from_iter(calls.iter().filter(is_brief).map(|call| call.id));
+    let failed = calls.iter().filter(|call| {
+        call.ended.is_none()
+            && (call.effect == Effect::Delete || (is_brief(call) && first_seen(call.id).is_none()))
+    });
     let mut deletes = Vec::from_iter(failed.map(|call| call.id));
     deletes.sort_unstable();
     // The calls that are left, the value, and how many failed deletes have taken effect.
@@ -72,10 +77,11 @@ pub(super) fn check(calls: &[Call], may_evict: bool) -> Result<(), String> {
         let Some(first_end) = left.iter().map(|place| sure[*place].1).min() else {
             return Ok(());
         };
+        let is_free = may_evict || value.first().is_some_and(|id| brief.contains(id));
         let may_vanish = !value.is_empty()
-            && (may_evict || deletes.get(used).is_some_and(|begun| *begun < first_end));
+            && (is_free || deletes.get(used).is_some_and(|begun| *begun < first_end));
         let vanished =
-            may_vanish.then(|| (left.clone(), Value::new(), used + usize::from(!may_evict)));
+            may_vanish.then(|| (left.clone(), Value::new(), used + usize::from(!is_free)));
         let begun = left
             .iter()
             .take_while(|place| sure[**place].0.id < first_end);

@@ -1,13 +1,17 @@
 //! Loans at the default settings, with concurrent clients on both sides of each split. The history of every key is linearizable.
 //!
-//! Two members are cut off, crash or stop. Meanwhile keepers restart, clocks jump and a node wants to join; the return may be
-//! interrupted. Clients mix in transactions, scripts, expiries, flushes and the repeated reads that take leases.
+//! Two members are cut off, crash or stop. Meanwhile keepers restart, clocks jump and nodes want to join or leave; the return may
+//! be interrupted. Clients, some of them native, mix in transactions, scripts, expiries, flushes and the repeated reads that take leases.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
+use quorate::cluster::change::requests::RingRequest;
 use quorate::env::SeededRng;
+use quorate::model::NodeTag;
+use quorate::{Client, Error};
 use tokio::time::sleep;
 
 use super::evict;
@@ -17,6 +21,7 @@ use crate::cluster::{Memory, now};
 use crate::crashes::LOGGED;
 use crate::decisions::split;
 use crate::deployed::{Deployed, SECOND};
+use crate::native::connect;
 use crate::run::run_seed_with;
 use crate::seeds::{Family, series};
 
@@ -57,6 +62,8 @@ fn with_two_of_five_away_every_key_can_be_set_within_five_seconds() {
 
 struct Run {
     ring: Deployed,
+    /// One on the machine of each proxy. They have the numbers from that of the spare node on.
+    natives: Vec<Client>,
     rng: SeededRng,
     keys: Vec<RefCell<Vec<Call>>>,
     moments: Cell<u64>,
@@ -76,8 +83,16 @@ pub(crate) fn run(seed: u64) -> Result<u64, String> {
             LOGGED
         };
         let members = if seed % 5 == 4 { 7 } else { 5 };
+        let ring = Box::pin(Deployed::start(seed, members, None, settings)).await;
+        let natives = join_all((1..).zip(ring.proxies).map(|(number, proxy)| {
+            let cluster = ring.cluster();
+            let host = cluster.tag(proxy);
+            cluster.network.lock().hosts.insert(NodeTag(number), host);
+            connect(&cluster, number, 0).map(|(client, _)| client)
+        }));
         let run = Run {
-            ring: Box::pin(Deployed::start(seed, members, None, settings)).await,
+            natives: natives.await,
+            ring,
             rng: SeededRng::from_seed(seed),
             keys: (0..KEYS).map(|_| RefCell::default()).collect(),
             moments: Cell::new(0),
@@ -111,13 +126,26 @@ impl Run {
     }
 
     async fn strike(&self) -> Result<(), String> {
-        for _ in 0..2 {
+        for round in 0..2 {
             self.pause(3_000).await;
             self.ring.cluster_mut().note_epochs();
             let count = self.ring.members.len();
             let first = self.below(count);
             let away = [first, (first + 1 + self.below(count - 1)) % count];
-            Box::pin(self.lose(away)).await;
+            let leaver = (1..count).find(|node| !away.contains(node));
+            let leaver = leaver.filter(|_| round == 1 && self.below(3) == 0);
+            let leaving = async {
+                self.pause([100, 8_000][self.below(2)]).await;
+                let status = self.ring.cluster().status(leaver?)?.clone();
+                // It refuses while it misses other members.
+                let request = status.ring_admin();
+                request.change_ring(RingRequest::Leave(None)).await.ok()
+            };
+            let losing = async {
+                self.pause(300).await;
+                Box::pin(self.lose(away, leaver)).await;
+            };
+            tokio::join!(biased; Box::pin(leaving), losing);
             self.ring.settle().await?;
         }
         self.is_over.set(true);
@@ -127,7 +155,7 @@ impl Run {
     }
 
     /// Takes two members away for a while.
-    async fn lose(&self, away: [usize; 2]) {
+    async fn lose(&self, away: [usize; 2], leaver: Option<usize>) {
         let ring = &self.ring;
         let side = [away[0], away[1], ring.proxies[1]];
         let cut = |is_cut| {
@@ -152,9 +180,16 @@ impl Run {
                 .for_each(|node| ring.cluster().nodes[*node].clock.set_offset(ahead));
         }
         self.pause(9_000).await;
-        let keepers = Vec::from_iter(ring.members.clone().filter(|node| !away.contains(node)));
+        let keepers = Vec::from_iter(
+            ring.members
+                .clone()
+                .filter(|node| !away.contains(node) && leaver != Some(*node)),
+        );
         match self.below(8) {
-            0 | 1 => self.restart(&keepers[self.below(3)..][..1]).await,
+            0 | 1 => {
+                self.restart(&keepers[self.below(keepers.len())..][..1])
+                    .await
+            }
             2 => self.restart(&keepers).await,
             3 if !ring.cluster().is_up(ring.spare) => {
                 ring.cluster_mut().nodes[ring.spare].is_dead = false;
@@ -216,18 +251,20 @@ impl Run {
             if self.is_paused.get() {
                 continue;
             }
-            let node = self.below(self.ring.spare);
+            let node = self.below(self.ring.spare + self.natives.len());
             let key = self.below(KEYS);
             let other = (key + 1 + self.below(KEYS - 1)) % KEYS;
             let (keys, effect, command): (&[usize], _, _) = match self.below(20) {
-                _ if self.below(600) == 0 => (&Vec::from_iter(0..KEYS), Effect::Delete, "FLUSHDB"),
+                _ if node < self.ring.spare && self.below(600) == 0 => {
+                    (&Vec::from_iter(0..KEYS), Effect::Delete, "FLUSHDB")
+                }
                 0..3 => (&[key], Effect::Set, "SET {0} {id},"),
                 3 => (&[key], Effect::Set, "SET {0} {id}, EX 3600"),
                 4 => (&[key], Effect::Delete, "DEL {0}"),
                 5 => (&[key], Effect::Read, "GETEX {0} EX 3600"),
                 6 | 7 => (&[key], Effect::Append, "APPEND {0} {id},"),
                 8 => (&[key], Effect::SetIfMissing, "SET {0} {id}, NX GET"),
-                9 => (
+                9 if node < self.ring.spare => (
                     &[key, other],
                     Effect::Append,
                     "MULTI;APPEND {0} {id},;APPEND {1} {id},;EXEC",
@@ -238,6 +275,7 @@ impl Run {
                     "EVAL return~redis.call('APPEND',KEYS[1],ARGV[1]) 1 {0} {id},",
                 ),
                 11 => (&[key], Effect::Set, "SET {0} {id}, GET"),
+                12 => (&[key], Effect::SetBriefly, "SET {0} {id}, PX 1500"),
                 _ => (&[key], Effect::Read, "GET {0}"),
             };
             for _ in 0..if effect == Effect::Read && self.below(6) == 0 {
@@ -275,7 +313,10 @@ impl Run {
         for (place, key) in keys.iter().enumerate() {
             command = command.replace(&format!("{{{place}}}"), &format!("key{key}"));
         }
-        let reply = self.ring.send(node, &command).await;
+        let reply = match node.checked_sub(self.ring.spare) {
+            Some(native) => send_natively(&self.natives[native], &command).await,
+            None => self.ring.send(node, &command).await,
+        };
         let text = format!("n{node} {command} = {reply:.90}");
         tracing::info!("{id} {text}");
         let is_done = !reply.starts_with('-') || reply.contains("the key is deleted");
@@ -299,11 +340,23 @@ impl Run {
             .hashed(format!("key{}", keys[0]).as_bytes())
             .partition;
         let is_lent = cluster
-            .status(node)
+            .status(node.min(self.ring.spare - 1))
             .is_some_and(|status| status.coordinator.view().loan(partition).is_some());
         self.served_in_loans
             .update(|count| count + u64::from(is_done && is_lent));
         reply
+    }
+}
+
+/// The reply has the form of [`Deployed::send`].
+async fn send_natively(client: &Client, command: &str) -> String {
+    let words = Vec::from_iter(command.split(' ').map(|word| word.replace('~', " ")));
+    match client.command(&words).await {
+        Ok(quorate::Value::Bytes(bytes)) => String::from_utf8_lossy(&bytes).into_owned(),
+        Ok(quorate::Value::Integer(number)) => number.to_string(),
+        Ok(other) => format!("{other:?}"),
+        Err(error @ Error::Uncertain(_)) => format!("-{error}"),
+        Err(error) => format!("-{error}; nothing was changed"),
     }
 }
 

@@ -81,6 +81,8 @@ pub(crate) struct State {
     pub(crate) taken_below_floor: Option<usize>,
     /// The requests of these nodes about these keys are lost.
     pub(crate) lost_keys: BTreeSet<(NodeTag, Bytes)>,
+    /// The requests that copy and repair are lost from the first of each pair to the second.
+    pub(crate) lost_bulk: BTreeSet<(NodeTag, NodeTag)>,
     /// This node gets no replies about the decision records of terms.
     pub(crate) in_doubt: Option<NodeTag>,
     /// Requests are never duplicated, as over QUIC.
@@ -146,6 +148,7 @@ impl Network {
     pub(crate) fn new(seed: u64, breakage: Option<Breakage>) -> Self {
         Self(Arc::new(Mutex::new(State {
             lost_keys: BTreeSet::new(),
+            lost_bulk: BTreeSet::new(),
             in_doubt: None,
             is_once: false,
             calls: None,
@@ -290,6 +293,7 @@ impl Network {
         state.slow_links.clear();
         state.believed_away.clear();
         state.lost_keys.clear();
+        state.lost_bulk.clear();
         state.in_doubt = None;
         state.weather = Weather::USUAL;
         for peer in state.peers.values_mut() {
@@ -357,7 +361,7 @@ impl Network {
             .await;
         sleep(there).await;
         self.until_running(to).await;
-        if lane == Lane::Bulk && self.lock().is_bulk_lost() {
+        if lane == Lane::Bulk && self.lock().is_bulk_lost(from, to) {
             return std::future::pending().await;
         }
         let request = if self.breakage() == Some(Breakage::RestoreAfterFloorRose) {
@@ -615,8 +619,9 @@ impl State {
         self.cut_links.contains(&(host(from), host(to)))
     }
 
-    fn is_bulk_lost(&self) -> bool {
-        self.weather.bulk_loss > 0.0 && self.chance(self.weather.bulk_loss)
+    fn is_bulk_lost(&self, from: NodeTag, to: NodeTag) -> bool {
+        self.lost_bulk.contains(&(from, to))
+            || (self.weather.bulk_loss > 0.0 && self.chance(self.weather.bulk_loss))
     }
 
     fn lose_pages(&self, request: &Bytes, response: Bytes) -> Bytes {
