@@ -2,8 +2,10 @@
 
 #![expect(unsafe_code, reason = "an allocator")]
 
-use std::alloc::{GlobalAlloc, Layout, System};
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+
+use quorate::env::Allocator;
 
 thread_local! {
     pub(super) static ALLOCATED: Cell<usize> = const { Cell::new(0) };
@@ -15,24 +17,24 @@ struct Counting;
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: each call goes to the system's allocator unchanged, and the counter allocates nothing.
+// SAFETY: each call goes to the program's allocator unchanged, and the counter allocates nothing.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATED.set(ALLOCATED.get() + layout.size());
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: the caller's guarantees are the same.
-        unsafe { System.alloc(layout) }
+        unsafe { Allocator.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         // SAFETY: as above.
-        unsafe { System.dealloc(memory, layout) }
+        unsafe { Allocator.dealloc(memory, layout) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATED.set(ALLOCATED.get() + size);
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: as above.
-        unsafe { System.realloc(memory, layout, size) }
+        unsafe { Allocator.realloc(memory, layout, size) }
     }
 }
