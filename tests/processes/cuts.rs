@@ -51,10 +51,11 @@ fn a_split_gives_no_wrong_answer() {
             );
         }
         assert!(cluster.metric(2, "quorate_partitions_lent") > Some(0));
-        for told in [cluster.ask(2, &["ring", "status"]).0, cluster.doctor(2).0] {
+        for report in [cluster.ask(2, &["ring", "status"]).0, cluster.doctor(2).0] {
             assert!(
-                told.contains("are on loan to stand-ins") && told.contains("--force node-0 node-1"),
-                "{told}"
+                report.contains("are on loan to stand-ins")
+                    && report.contains("--force node-0 node-1"),
+                "{report}"
             );
         }
         run("nft", &["delete table ip cuts"]);

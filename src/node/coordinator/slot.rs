@@ -70,7 +70,7 @@ pub(super) enum Deferred {
 
 /// What an attempt has left behind for the next one.
 pub(super) enum Earlier {
-    /// A read begins anew.
+    /// A read starts again.
     Nothing,
     /// A write that some homes may have taken.
     Write(Box<WriteOp>),

@@ -89,7 +89,7 @@ impl WriteOp {
         self.stage == Stage::Restamping
     }
 
-    /// Whether every home has refused the write or was spared, so that it can begin anew.
+    /// Whether every home has refused the write or was spared, so that it can start again.
     #[must_use]
     pub fn is_nowhere(&self) -> bool {
         let has_refused = |home: usize| self.refused_by & replica_bit(home) != 0;

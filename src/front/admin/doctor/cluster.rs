@@ -495,7 +495,7 @@ fn copies(view: &View, quorum: Quorum) -> Finding {
             }
             _ => format!(
                 "start the nodes that are down or, if they are lost for good, run `quorate ring remove --force {}`; \
-                 until then, requests for these keys fail with NOQUORUM, unless they are sloppy",
+                 until then, requests for these keys fail with NOQUORUM, unless they are sloppy or stand-ins have them on loan",
                 lost_members(view)
             ),
         };
