@@ -79,6 +79,65 @@ fn a_split_gives_no_wrong_answer() {
     });
 }
 
+/// It names no setting that 0.4.0 lacks, and lists all wrong answers, so that it can run with `QUORATE_TEST_PROGRAM`.
+#[test]
+#[ignore = "slow: starts a cluster"]
+fn the_sides_of_a_split_never_contradict_each_other() {
+    const NAME: &str = "cuts::the_sides_of_a_split_never_contradict_each_other";
+    in_namespace(NAME, || {
+        let cluster = Cluster::start(5, &[FEW_PARTITIONS]);
+        let [smaller, larger] = &mut [0, 2].map(|node| cluster.connect(node));
+        for command in ["SET s@ ann", "SET v@ old", "SET c@ 10", "SET lock@ A EX 8"] {
+            assert!(on_keys(larger, command).iter().all(Result::is_ok));
+        }
+        cut(&cluster, &[0, 1], &[2, 3, 4]);
+        sleep(Duration::from_secs(4));
+        let prolonged = on_keys(larger, "PEXPIRE lock@ 60000");
+        let deleted = on_keys(larger, "DEL s@");
+        let session = on_keys(smaller, "GET s@");
+        let set = on_keys(smaller, "SET v@ new");
+        let value = on_keys(larger, "GET v@");
+        on_keys(smaller, "INCR c@");
+        let reset = on_keys(larger, "SET c@ 0");
+        let count = on_keys(smaller, "INCR c@");
+        sleep(Duration::from_secs(4));
+        let taken = on_keys(smaller, "SET lock@ B NX");
+        assert!(deleted.contains(&Ok(Value::Int(1))) && reset.contains(&Ok(Value::Okay)));
+        let pairs = [
+            (
+                "a deleted session",
+                deleted,
+                Value::Int(1),
+                session,
+                bulk("ann"),
+            ),
+            ("a replaced value", set, Value::Okay, value, bulk("old")),
+            (
+                "a second holder",
+                prolonged,
+                Value::Int(1),
+                taken,
+                Value::Okay,
+            ),
+            (
+                "a count that was reset",
+                reset,
+                Value::Okay,
+                count,
+                Value::Int(12),
+            ),
+        ];
+        let wrong = pairs.map(|(name, first, done, second, wrong)| {
+            let both = first.iter().zip(&second);
+            let is_wrong = |(first, second): &(&RedisResult<Value>, &RedisResult<Value>)| {
+                first.as_ref() == Ok(&done) && second.as_ref() == Ok(&wrong)
+            };
+            (name, both.filter(is_wrong).count())
+        });
+        assert!(wrong.iter().all(|(_, keys)| *keys == 0), "{wrong:?}");
+    });
+}
+
 #[test]
 #[ignore = "slow: starts a cluster"]
 fn a_read_does_not_wait_for_a_cut_link() {
