@@ -32,6 +32,7 @@ mod read;
 mod ring_change;
 mod route;
 pub mod runner;
+pub mod snapshot;
 mod staleness;
 mod time_point;
 pub mod times;

@@ -34,6 +34,7 @@ mod mixed;
 mod native;
 mod newer;
 mod oracle;
+mod order;
 mod outages;
 mod pages;
 mod patches;

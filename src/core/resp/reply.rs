@@ -52,6 +52,16 @@ impl<'a> Encoder<'a> {
         self.protocol
     }
 
+    /// Encodes replies, and takes them back if `encode` returns false. It must encode no error.
+    pub fn attempt(&mut self, encode: impl FnOnce(&mut Self) -> bool) -> bool {
+        let start = self.out.len();
+        let is_kept = encode(self);
+        if !is_kept {
+            self.out.truncate(start);
+        }
+        is_kept
+    }
+
     /// A reply that is encoded already, for this protocol.
     pub fn encoded(&mut self, reply: &[u8]) {
         self.out.extend_from_slice(reply);

@@ -112,6 +112,8 @@ pub enum Answer<'a> {
     Listed(&'a Bytes),
     #[serde(rename = "wa")]
     Watch(&'a Bytes),
+    #[serde(rename = "ag")]
+    Ages(&'a Bytes),
     #[serde(rename = "Z")]
     Final(FinalAnswer<'a>),
     #[serde(rename = "f")]

@@ -133,6 +133,7 @@ impl<'a> Operation<'a> {
             Self::Compare(_) | Self::Symbols(_) | Self::States(_) => keyless(C::NEEDS_ROOM),
             Self::Fetch(_) | Self::Members | Self::Channels(_) => keyless(C::NEEDS_ROOM),
             Self::Subscribers(_) | Self::Interest | Self::RecallInterest => keyless(0),
+            Self::Ages(_) => keyless(0),
             Self::Hold(_) | Self::Flush(_) | Self::Evict(_) | Self::Purge(_) => keyless(0),
             Self::Ring(_) | Self::RingPromise(_) | Self::RingAccept(_) => keyless(0),
             Self::Clock | Self::Permit(_) | Self::HasLost(_) | Self::Survey(_) => keyless(0),

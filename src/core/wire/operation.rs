@@ -108,6 +108,7 @@ operations! {
         "Hc" AwaitCopies(call::AwaitCopies<'a>),
         "T" Touch(call::Touch<'a>),
         "Hp" Report(call::Report<'a>),
+        "Ha" Ages(call::Ages<'a>),
         "Hn" Settled(call::Settled<'a>),
         "wa" Watch(call::Watch<'a>),
         "ls" List(call::List<'a>),

@@ -187,6 +187,12 @@ impl PeerServer {
                 service.on_touched(&Vec::from_iter(unpack_hashes(call.hashes)));
                 respond(call, Ok(call::Noted), out)
             }
+            Operation::Ages(call) => {
+                finals.insert(incoming.number);
+                let ages = service.leases.ages_of(unpack_hashes(call.hashes));
+                let ages = ByteSlice::new(&ages);
+                respond(call, Ok(call::KeyAges { ages }), out)
+            }
             // The reports are in the marks of the response.
             Operation::Report(call) => respond(call, Ok(call::Noted), out),
             Operation::Settled(call) => respond(call, service.on_client_notices(call.notices), out),

@@ -16,7 +16,7 @@ pub(super) struct FinalAnswers {
 }
 
 impl FinalAnswers {
-    fn insert(&mut self, number: usize) {
+    pub(super) fn insert(&mut self, number: usize) {
         self.bits.resize(self.bits.len().max(number / 64 + 1), 0);
         self.bits[number / 64] |= 1 << (number % 64);
     }

@@ -193,6 +193,7 @@ impl PeerServer {
         let replica = &self.service.replica;
         let is_in_epoch = matches!(requester, Requester::Node(from) if self.service.view.borrow().member(from).is_some());
         replica.clock.note_of(is_in_epoch, request.clock, wall);
+        self.service.leases.begin_ages();
         // Before any operation runs: a caller that knows of a flush must not see the values that it removed.
         let flushes = request.flushes.map(|flushes| &flushes[..]);
         replica.flushes.merge(flushes, || wall)?;

@@ -105,6 +105,10 @@ impl<T> Outbox<T> {
         self.frames.push_mut(frame)
     }
 
+    pub(crate) fn frames_mut(&mut self) -> &mut [OpenFrame<T>] {
+        &mut self.frames
+    }
+
     /// Takes all frames out. Those that have grown large go to the lane for large frames.
     pub(crate) fn take(&mut self) -> Vec<OpenFrame<T>> {
         for frame in &mut self.frames {

@@ -19,6 +19,7 @@ pub(crate) mod retries;
 mod router;
 mod routes;
 mod slot;
+mod snapshot;
 pub mod staleness;
 mod state_read;
 mod stats;
@@ -36,6 +37,8 @@ use self::batch::Gathering;
 pub use self::errors::error_text;
 pub use self::local::{Local, LocalKey};
 use self::memory_waits::MemoryWaits;
+pub use self::order::CommandPart;
+use self::order::Moments;
 pub use self::request::{Action, Barrier, Outcome, Request, RequestError};
 pub use self::routes::transaction::{Footprint, RingQueries, Together};
 use self::staleness::StalenessMeter;
@@ -80,6 +83,7 @@ pub(crate) struct Inner {
     gathering: Gathering,
     final_odds: FinalOdds,
     memory_waits: MemoryWaits,
+    moments: Moments,
     updater: Updater,
     transactions: Transactions,
     staleness: StalenessMeter,
@@ -112,6 +116,7 @@ impl Coordinator {
             local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),
             transactions: Transactions::new(Arc::clone(&shared), updater.clone()),
             memory_waits: MemoryWaits::new(&node.memory, &node.env.clock),
+            moments: Moments::new(node.env.clock.monotonic()),
             ring_queries,
             node,
             owed,

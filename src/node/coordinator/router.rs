@@ -45,7 +45,8 @@ impl<'a> Router<'a> {
                 Box::pin(self.wait(Wait::Lock, unlocked)).await;
             }
             // Leases answer first, so that the reads that they miss share their frames with the writes.
-            lease::run(self.coordinator, slots, &mut self.room).await;
+            let has_waited = lease::run(self.coordinator, slots, &mut self.room).await;
+            lease::look_again(self.coordinator, slots, has_waited, &mut self.room);
         }
         let mut open = reborrow(slots);
         open.retain(|slot| is_open(slot));

@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use super::order::{CommandPart, ObservedRead};
 use super::request::{Outcome, Request, RequestError};
 use super::state_read::StateRead;
 use crate::context::NodeContext;
@@ -41,6 +42,9 @@ pub(super) struct Slot {
     pub(super) earlier: Option<Box<Earlier>>,
     /// The states of a mergeable value, if the request reads those.
     pub(super) states: Option<Box<StateRead>>,
+    pub(super) part: CommandPart,
+    /// `Some`: the request is a read that has to keep an order with others.
+    pub(super) observed: Option<Box<ObservedRead>>,
 }
 
 /// Requests that take a step together, in the order of their pipeline.
@@ -99,6 +103,8 @@ impl Slot {
             written: None,
             earlier: None,
             states: None,
+            part: CommandPart::Only,
+            observed: None,
         }
     }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
-use super::order::{PipelineOrder, Schedule};
+use super::order::{CommandPart, PipelineOrder, Schedule, apart_from_writes, repeat};
 use super::request::{Outcome, Request};
 use super::router::Router;
 use super::routes::shared::SharedReads;
@@ -21,6 +21,7 @@ use quorate_command::Update;
 use quorate_core::model::Kind;
 use quorate_env::pin_in_place;
 use quorate_net::LARGE_BYTES;
+use quorate_protocol::snapshot::Observation;
 
 /// Requests in progress.
 pub struct Stream<'a> {
@@ -34,6 +35,10 @@ pub struct Stream<'a> {
     /// Whether the requests cause keyspace events.
     has_events: bool,
     combines: bool,
+    /// `Some`: reads keep their order. It returns which part of its command the request with each number is.
+    parts: Option<&'a (dyn Fn(usize) -> CommandPart + Sync)>,
+    /// How many requests were taken from `requests`.
+    begun: usize,
 }
 
 /// The type of a stream's requests is erased, so that the path of a request is compiled once.
@@ -74,6 +79,8 @@ impl<'a> Stream<'a> {
             },
             has_events: true,
             combines: false,
+            parts: None,
+            begun: 0,
         }
     }
 
@@ -96,6 +103,38 @@ impl<'a> Stream<'a> {
     /// Lets requests be combined. Then `Get` returns no value other than a string, and `Summary` no stamp.
     pub const fn allow_combining(&mut self) {
         self.combines = true;
+    }
+
+    /// Makes reads of different keys take effect in their order. `parts` says which part of its command the request with each
+    /// number is. The reads of one command have no order: the caller checks their [observations](Self::observation).
+    pub const fn keep_read_order(&mut self, parts: &'a (dyn Fn(usize) -> CommandPart + Sync)) {
+        self.parts = Some(parts);
+    }
+
+    /// When the key of the read whose outcome was taken last had that state. The read must be one of several of its command.
+    #[must_use]
+    pub fn observation(&self) -> Observation {
+        match self.slots[..self.taken].last() {
+            Some(slot) if let Some(read) = &slot.observed => read.latest,
+            Some(slot)
+                if !self
+                    .runner
+                    .router
+                    .coordinator
+                    .is_ordered_read(&slot.request) =>
+            {
+                Observation::UNORDERED
+            }
+            Some(_) | None => Observation::UNKNOWN,
+        }
+    }
+
+    /// Repeats the reads that have run ahead, because the caller repeats an earlier one.
+    pub fn repeat_reads(&mut self) {
+        let ahead = self.slots[self.taken..].iter_mut();
+        ahead
+            .filter(|slot| slot.observed.is_some())
+            .for_each(repeat);
     }
 
     /// The outcome of the next request, if it is there already.
@@ -137,7 +176,7 @@ impl<'a> Stream<'a> {
     pub fn skip(&mut self, count: usize) {
         let begun = count.min(self.slots.len() - self.taken);
         self.taken += begun;
-        self.requests.take(count - begun).for_each(drop);
+        self.begun += self.requests.take(count - begun).count();
     }
 
     /// How many writes so far needed stand-ins for their quorum.
@@ -157,11 +196,13 @@ impl<'a> Stream<'a> {
         self.slots.drain(..std::mem::take(&mut self.taken));
         let node = self.runner.router.coordinator.node();
         let wanted = self.runner.window.saturating_sub(self.slots.len());
-        self.slots.extend(
-            self.requests
-                .take(wanted)
-                .map(|request| Slot::new(node, request)),
-        );
+        self.slots.extend(self.requests.take(wanted).map(|request| {
+            self.begun += 1;
+            Slot {
+                part: self.parts.map_or_default(|part_of| part_of(self.begun - 1)),
+                ..Slot::new(node, request)
+            }
+        }));
         if self.slots.is_empty() {
             return None;
         }
@@ -176,11 +217,13 @@ impl<'a> Stream<'a> {
         let unplaced = self
             .slots
             .iter_mut()
-            .filter(|slot| matches!(slot.next, Next::Unplaced | Next::Take(_)));
+            .take_while(|slot| !matches!(slot.next, Next::Deferred(..)))
+            .filter(|slot| slot.next != Next::Done);
         let mut slots: Slots<'_> = unplaced
             .take_while(|slot| slot.may_combine != is_left_out)
             .take(self.runner.window)
             .collect();
+        slots.truncate(apart_from_writes(&slots));
         let schedule = self
             .order
             .schedule(&slots, self.combines && !is_left_out, coordinator);
@@ -192,14 +235,10 @@ impl<'a> Stream<'a> {
             && schedule.combinations.is_empty()
             && slots[0].request.barrier().is_none()
             && coordinator.is_notifying();
-        // Boxed: one wave of plain requests needs none of their state.
-        if has_events {
-            Box::pin(self.runner.run_notifying(&mut slots, &schedule)).await;
-        } else if schedule.waves.is_empty() && schedule.rereads.is_empty() {
-            self.runner.run_wave(&mut slots).await;
-        } else {
-            Box::pin(self.runner.run_waves(&mut slots, &schedule)).await;
-        }
+        let is_observed = self.parts.is_some() && coordinator.observe_reads(&mut slots);
+        self.runner
+            .run(&mut slots, &schedule, is_observed, has_events)
+            .await;
     }
 
     /// Repeats deferred requests, as many as may fit now. A large one runs alone: a request that was admitted must not wait for
@@ -239,7 +278,12 @@ impl<'a> Stream<'a> {
         // At least one value must be read.
         let room = self.runner.router.room;
         self.runner.router.room = room.max(LARGE_BYTES);
-        self.runner.run_wave(&mut again).await;
+        let coordinator = self.runner.router.coordinator;
+        let is_observed = self.parts.is_some() && coordinator.observe_reads(&mut again);
+        let has_events = self.has_events && coordinator.is_notifying();
+        self.runner
+            .run(&mut again, &Schedule::default(), is_observed, has_events)
+            .await;
         self.runner.router.room = room;
     }
 }
@@ -275,15 +319,33 @@ impl WaveRunner<'_> {
         }
     }
 
-    /// Runs requests in their waves, and notes their keyspace events in the order of the requests.
-    async fn run_notifying(&mut self, slots: &mut [&mut Slot], schedule: &Schedule) {
+    /// Runs the requests of a schedule. `is_observed`: some are reads that have to keep their order.
+    async fn run(
+        &mut self,
+        slots: &mut [&mut Slot],
+        schedule: &Schedule,
+        is_observed: bool,
+        has_events: bool,
+    ) {
         let coordinator = self.router.coordinator;
-        let sent = Vec::from_iter(
-            slots
-                .iter_mut()
-                .map(|slot| coordinator.ask_for_events(&mut slot.request)),
-        );
-        self.run_waves(slots, schedule).await;
+        let mut sent = Vec::new();
+        if has_events {
+            sent.extend(
+                slots
+                    .iter_mut()
+                    .map(|slot| coordinator.ask_for_events(&mut slot.request)),
+            );
+        }
+        if schedule.waves.is_empty() && schedule.rereads.is_empty() {
+            self.run_wave(slots).await;
+        } else {
+            // Boxed: one wave of plain requests needs none of its state.
+            Box::pin(self.run_waves(slots, schedule)).await;
+        }
+        if is_observed {
+            coordinator.keep_read_order(slots);
+        }
+        // In the order of the requests.
         for (action, slot) in sent.into_iter().zip(slots) {
             if let Some(outcome) = &mut slot.outcome {
                 coordinator.note_events(&slot.request.key, action, outcome);

@@ -136,6 +136,8 @@ impl ReplicaService {
                 continue;
             };
             self.replica.store.settle(notice.hash, notice.stamp, || {
+                // A final answer holds only from now on.
+                leases.ages.touch(notice.hash, || leases.now());
                 let holder = lock(&leases.standing.holder);
                 holder
                     .settles(notice.hash, notice.stamp, &others, reported)

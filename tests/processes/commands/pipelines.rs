@@ -121,6 +121,31 @@ fn with_strict_order_all_reads_and_writes_keep_their_place() {
 
 #[test]
 #[ignore = "slow: real processes"]
+fn reads_of_several_keys_never_see_half_of_a_transaction() {
+    let cluster = Deployed::shared();
+    let keys = Vec::from_iter((0..8).map(|number| format!("part:{number}")));
+    race(
+        &cluster,
+        |pipe, round| {
+            keys.iter()
+                .fold(pipe.atomic(), |pipe, key| pipe.set(key, round))
+        },
+        |client| {
+            let together: Vec<Option<u64>> = client.mget(&keys).unwrap();
+            assert!(
+                together.iter().all(|one| *one == together[0]),
+                "{together:?}"
+            );
+            let mut pipe = redis::pipe();
+            let pipe = keys.iter().fold(&mut pipe, |pipe, key| pipe.get(key));
+            let in_order: Vec<Option<u64>> = pipe.query(client).unwrap();
+            assert!(in_order.is_sorted(), "{in_order:?}");
+        },
+    );
+}
+
+#[test]
+#[ignore = "slow: real processes"]
 fn reads_of_one_key_never_go_back_in_time() {
     let cluster = Deployed::shared();
     race(

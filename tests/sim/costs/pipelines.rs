@@ -83,6 +83,41 @@ fn mixed_commands_transactions_and_messages_share_their_round_trips() {
 }
 
 #[test]
+fn reads_take_one_round_trip_and_a_busy_key_adds_one() {
+    with_ring(0, 5, &["keyspace_local=k=off"], async |ring| {
+        ring.must(0, &repeated("SET k# 1", 0..20, ";")).await;
+        ring.set_delay(DELAY_MS);
+        let keys = repeated("k#", 0..20, " ");
+        let reads = [
+            format!("MGET {keys}"),
+            format!("EXISTS {keys}"),
+            repeated("GET k#", 0..20, ";"),
+            repeated("GET k000003", 0..20, ";"),
+        ];
+        for read in &reads {
+            assert_eq!(ring.round_trips(ring.proxies[0], read).await.0, 1, "{read}");
+        }
+        let writer = async {
+            loop {
+                ring.must(ring.proxies[1], "SET k000003 2").await;
+            }
+        };
+        let reader = async {
+            let (alone, _) = ring.round_trips(ring.proxies[0], "GET k000003").await;
+            for (read, more) in reads.iter().zip([1, 1, 1, 0]) {
+                let (trips, _) = ring.round_trips(ring.proxies[0], read).await;
+                assert_eq!(trips, alone + more, "{read}");
+            }
+        };
+        tokio::select! {
+            biased;
+            () = Box::pin(reader) => {}
+            () = Box::pin(writer) => {}
+        }
+    });
+}
+
+#[test]
 fn commands_without_replies_share_their_round_trips() {
     with_ring(0, 4, &[], async |ring| {
         ring.set_delay(DELAY_MS);

@@ -70,7 +70,7 @@ impl Walk {
             homes: [0, 1, 2].map(|home| WalkHome {
                 held: stamp(0),
                 settled_in: None,
-                grantor: StandingGrantor::new(0),
+                grantor: StandingGrantor::new(0, std::sync::Arc::default()),
                 holder: StandingHolder::new(tag(home), 2),
             }),
             tallies: Default::default(),

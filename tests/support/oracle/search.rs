@@ -3,7 +3,7 @@
 //! - A request that was answered before another was sent comes first. So does the earlier of two requests of a pipeline that
 //!   share a key.
 //! - A request that has failed may take effect at any later time, or never. One that has met a limit has no effect.
-//! - `MGET`, `MSET`, `DEL`, `EXISTS` and `WATCH` take one step for each key. In transactions and scripts they do not.
+//! - `MSET`, `DEL` and `WATCH` take one step for each key. In transactions and scripts they do not.
 //! - `EXEC` must abort if a watched key has changed, and must commit if nobody has written to one. It may do either if a key
 //!   was overwritten with what it held, or was created and deleted again.
 
@@ -104,11 +104,7 @@ fn parts(entry: &Entry) -> Vec<(Action, Option<Reply>)> {
     let each = |words| arguments.chunks(words).map(|part| [name, part].concat());
     match (name[0].as_str(), reply()) {
         ("MSET", _) => Vec::from_iter(each(2).map(|part| (Action::Write(part), reply()))),
-        ("MGET", Some(Reply::Array(values))) if values.len() == arguments.len() => {
-            let values = values.into_iter().map(|of| Some(Reply::Array(vec![of])));
-            each(1).map(Action::Read).zip(values).collect()
-        }
-        ("DEL" | "UNLINK" | "EXISTS" | "TOUCH", _) if arguments.len() > 1 => {
+        ("DEL" | "UNLINK", _) if arguments.len() > 1 => {
             Vec::from_iter(each(1).map(|part| (Action::Count(part, arguments.len()), reply())))
         }
         _ if is_read(&call.meant) => vec![(Action::Read(call.meant.clone()), reply())],

@@ -18,6 +18,8 @@ calls! {
     Touch<'a> { hashes: &'a Bytes } -> Noted;
     /// Mark the response as if these keys had been read. This is the only operation in its frame.
     Report<'a> { hashes: &'a Bytes } -> Noted;
+    /// Return for how long the states of these keys have been visible to every client. It follows their reads in its frame.
+    Ages<'a> { hashes: &'a Bytes } -> KeyAges<'r>;
     /// An encoded list of [`SettledNotice`](crate::wire::SettledNotice) from a native client, which may send no [`Lease`]. This is
     /// the only operation in its frame.
     Settled<'a> { notices: &'a Bytes } -> Noted;
@@ -36,6 +38,8 @@ replies! {
 
     /// No recall is open for the keys.
     struct RecallsClosed = Released;
+    /// One byte for each key, on a logarithmic scale.
+    struct KeyAges<'r> { ages: &'r Bytes } = Ages;
     /// An encoded [`WatchReply`](crate::wire::WatchReply).
     struct Watched<'r> { encoded: &'r Bytes } = Watch;
 }

@@ -8,7 +8,7 @@ use crate::resp_server::replies::{
     Outcomes, RingTime, Shape, count_read, encode, encode_reply, one,
 };
 use crate::resp_server::stats::RespStats;
-use quorate_command::{DataCommand, Held, Needs, State, Update, WRONG_TYPE};
+use quorate_command::{DataCommand, Held, Keys, Needs, State, Update, WRONG_TYPE};
 use quorate_core::model::{Kind, LargeCollection, LockedValue, Millis};
 use quorate_core::resp::Encoder;
 use quorate_core::wire::Refusal;
@@ -44,20 +44,7 @@ pub(super) fn run_local(
         DataCommand::Get { key } => {
             return get(local, first(key), true, stats, reply).then_some(true);
         }
-        DataCommand::MGet { keys } => {
-            let held = || keys.iter().filter_map(|key| local.summary(key));
-            let lengths = || held().filter_map(|held| held.value_bytes);
-            if keys.len() > KEYS_MAX
-                || lengths().sum::<u64>() > VALUES_BYTES_MAX as u64
-                || held().any(|held| held.kind == Kind::Locked)
-            {
-                return None;
-            }
-            reply.array(keys.len());
-            let keys = keys.iter();
-            keys.for_each(|key| _ = get(local, key.into(), false, stats, reply));
-            return Some(true);
-        }
+        DataCommand::MGet { keys } => return get_all(local, keys, stats, reply),
         DataCommand::Set { key, set: write } if write.value.len() < LARGE_BYTES => {
             let expires_at = write.expiry.map(|expiry| expiry.moment(now, local.lead()));
             let outcome = set(local, first(key), write.value, expires_at, true)?;
@@ -80,7 +67,9 @@ pub(super) fn run_local(
             (deleted.collect::<Option<_>>()?, Shape::Count)
         }
         DataCommand::Exists { keys } if keys.len() <= KEYS_MAX => {
-            let summaries: Option<Outcomes> = keys.iter().map(|key| summary(local, key)).collect();
+            let look = || Option::<Outcomes>::from_iter(keys.iter().map(|key| summary(local, key)));
+            let summaries =
+                look().filter(|first| keys.len() == 1 || look().as_ref() == Some(first));
             (summaries?, Shape::Count)
         }
         DataCommand::Update { key, ref update } => match update.needs() {
@@ -107,6 +96,33 @@ pub(super) fn run_local(
     };
     let time = RingTime::of(now, local.lead());
     Some(encode(&outcomes, shape, time, stats, Retry::NEVER, reply).is_none())
+}
+
+/// Encodes the values of an `MGET`. `None`: they are too many or too long, or one is being changed.
+fn get_all(
+    local: &Local<'_>,
+    keys: Keys<'_>,
+    stats: &RespStats,
+    reply: &mut Encoder<'_>,
+) -> Option<bool> {
+    if keys.len() > KEYS_MAX {
+        return None;
+    }
+    let before = Vec::from_iter(keys.iter().map(|key| local.summary(key)));
+    let held = || before.iter().flatten();
+    if held().filter_map(|held| held.value_bytes).sum::<u64>() > VALUES_BYTES_MAX as u64
+        || held().any(|held| held.kind == Kind::Locked)
+    {
+        return None;
+    }
+    // If no key has changed between the two looks, the values are of one moment.
+    let is_whole = reply.attempt(|reply| {
+        reply.array(keys.len());
+        keys.iter()
+            .for_each(|key| _ = get(local, key.into(), false, stats, reply));
+        keys.iter().map(|key| local.summary(key)).eq(before)
+    });
+    is_whole.then_some(true)
 }
 
 /// Answers a read of a value, from a copy unless a short part is enough. `None`: the value or the reply is too long.

@@ -13,7 +13,7 @@ use quorate_command::{CommandKind, Commands, MultiKeyCommand, Reply};
 use quorate_core::model::Published;
 use quorate_net::LARGE_BYTES;
 use quorate_node::consensus::UpdateError;
-use quorate_node::coordinator::{Barrier, Outcome, RequestError};
+use quorate_node::coordinator::{Barrier, CommandPart, Outcome, RequestError};
 
 impl Plan {
     /// Adds a reply that is known already.
@@ -76,6 +76,7 @@ impl Plan {
         self.steps.push(KeyStep {
             key: 0..0,
             verb: Verb::Barrier(Box::new(barrier)),
+            part: CommandPart::Only,
         });
         self.steps.len() - 1
     }

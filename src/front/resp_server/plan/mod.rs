@@ -6,6 +6,7 @@
 //! previous ones.
 
 mod barriers;
+mod multi_key_reads;
 mod run;
 pub(crate) mod shapes;
 pub(crate) mod step;
@@ -26,7 +27,7 @@ use quorate_core::model::{Database, Lead, Millis};
 use quorate_core::resp::Protocol;
 use quorate_env::{BudgetShare, ByteBudget};
 use quorate_net::LARGE_BYTES;
-use quorate_node::coordinator::{Coordinator, Outcome, Stream, WINDOW_MAX};
+use quorate_node::coordinator::{CommandPart, Coordinator, Outcome, Stream, WINDOW_MAX};
 
 /// What a plan runs with.
 pub(super) struct RunContext<'a> {
@@ -309,9 +310,22 @@ impl Plan {
         };
         let steps = match shape {
             Shape::AnswerAgain(_) => first.saturating_sub(1)..first,
-            _ => first..self.steps.len(),
+            _ => self.end_command(first),
         };
         self.replies.push(Planned::Command { kind, shape, steps });
+    }
+
+    /// The steps of the command that begins at `first`. Those of a read of several keys are marked.
+    fn end_command(&mut self, first: usize) -> Range<usize> {
+        if let [head, rest @ ..] = &mut self.steps[first..]
+            && !rest.is_empty()
+            && matches!(head.verb, Verb::Get | Verb::Summary)
+        {
+            head.part = CommandPart::First;
+            rest.iter_mut()
+                .for_each(|step| step.part = CommandPart::Later);
+        }
+        first..self.steps.len()
     }
 
     fn push_update(&mut self, key: &[u8], update: Update, now: Millis, lead: Lead) -> Shape {
@@ -411,7 +425,7 @@ impl Plan {
             Wide::Set(_) => Shape::Ok,
             Wide::Delete(_) | Wide::Exists(_) => Shape::Count,
         };
-        let steps = first..self.steps.len();
+        let steps = self.end_command(first);
         self.replies.push(Planned::Command { kind, shape, steps });
     }
 
@@ -464,7 +478,9 @@ impl Plan {
         let mut requests = steps
             .iter()
             .map(|step| step.request(&buffer, &shared, levels, &queries, &mut updating));
+        let part_of = |number: usize| steps[number].part;
         let mut stream = coordinator.stream(&mut requests, room);
+        stream.keep_read_order(&part_of);
         stream.set_window(window);
         stream.allow_combining();
         let mut run = Run {
@@ -504,7 +520,8 @@ impl Plan {
 
     fn step(&mut self, key: &[u8], verb: Verb, shape: Shape) -> Shape {
         let key = self.copy(&self.database.key(key));
-        self.steps.push(KeyStep { key, verb });
+        let part = CommandPart::Only;
+        self.steps.push(KeyStep { key, verb, part });
         shape
     }
 

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::step::Verb;
-use super::{Planned, Run, VALUES_BYTES_MAX};
-use crate::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
+use super::{Planned, Run};
+use crate::resp_server::buffers::output::BYTES_PER_COMMAND;
 use crate::resp_server::clients::calls::CallStage;
 use crate::resp_server::replies::retry::Retry;
 use crate::resp_server::replies::{
@@ -14,14 +14,7 @@ use crate::resp_server::stats::counters::{FEW_BYTES, Failed};
 use quorate_command::{CommandKind, MetadataQuery, Reply, State};
 use quorate_core::model::Database;
 use quorate_core::resp::Encoder;
-use quorate_node::coordinator::{Action, Outcome, RequestError};
-
-/// The combined outcome of a command with several keys.
-#[derive(Default)]
-struct Folded {
-    counted: i64,
-    failed: Option<(usize, RequestError)>,
-}
+use quorate_node::coordinator::{Outcome, RequestError};
 
 impl Run<'_, '_> {
     pub(super) async fn reply_to_all(&mut self, replies: &mut impl Iterator<Item = Planned>) {
@@ -63,14 +56,10 @@ impl Run<'_, '_> {
         let failed = match shape {
             Shape::Values => self.values(steps.clone()).await,
             Shape::Value => self.value().await,
-            Shape::Count if count > 1 => {
-                let folded = self.fold(count).await;
-                self.reply_folded(kind, folded, |folded, reply| reply.integer(folded.counted))
+            Shape::Count if count > 1 && !kind.is_write() => {
+                self.count_existing(steps.clone()).await
             }
-            Shape::Ok if count > 1 => {
-                let folded = self.fold(count).await;
-                self.reply_folded(kind, folded, |_, reply| reply.simple("OK"))
-            }
+            Shape::Count | Shape::Ok if count > 1 => self.write_several(count, shape).await,
             Shape::Answer(query) => {
                 self.last_read = self.next().await;
                 self.answer(query).await
@@ -124,7 +113,7 @@ impl Run<'_, '_> {
 
     /// The outcome of the next request. A long value is only read when there is room for it, after the previous one was
     /// sent.
-    async fn next(&mut self) -> Option<Outcome> {
+    pub(super) async fn next(&mut self) -> Option<Outcome> {
         self.last_read = None;
         if let Some(bytes) = self.stream.next_beyond_room().await {
             // Boxed because the future is large and rarely needed.
@@ -256,120 +245,14 @@ impl Run<'_, '_> {
         None
     }
 
-    /// Sends the values of several keys. As many as fit are read before anything is sent: if one of them cannot be
-    /// read, the reply is an error.
-    async fn values(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
-        let mut read = Vec::new();
-        let mut bytes = 0;
-        while read.len() < steps.len() && bytes < VALUES_BYTES_MAX {
-            // A long value waits for room. Only the last one may do so while the others are in memory.
-            let is_last = read.len() + 1 == steps.len();
-            if !is_last && self.stream.next_beyond_room().await.is_some() {
-                break;
-            }
-            match self.next().await {
-                Some(Outcome::Failed(error)) => {
-                    self.stream.skip(steps.len() - read.len() - 1);
-                    self.reply_error(error);
-                    return Some((read.len(), error));
-                }
-                Some(outcome) => {
-                    bytes += outcome.value_bytes();
-                    read.push(outcome);
-                }
-                None => break,
-            }
-            self.output.relieve().await;
-            if self.output.closed().is_some() {
-                return None;
-            }
-        }
-        if self.output.closed().is_some() {
-            return None;
-        }
-        let rest = steps.start + read.len()..steps.end;
-        if let Some((place, error)) = self.read_summaries(rest.clone()).await {
-            self.stream.skip(rest.len());
-            self.reply_error(error);
-            return Some((read.len() + place, error));
-        }
-        self.reply().array(steps.len());
-        for outcome in read {
-            self.send_value(outcome).await;
-        }
-        for place in rest {
-            if self.output.closed().is_some() {
-                break;
-            }
-            let mut outcome = self.next().await;
-            if self.output.closed().is_some() {
-                break;
-            }
-            if matches!(outcome, Some(Outcome::Failed(_))) {
-                // A part of the reply was sent already, so this tries once more.
-                let request = self.steps[place].with(Action::Get, self.buffer, self.levels);
-                outcome = self.coordinator.run(vec![request]).await.outcomes.pop();
-            }
-            match outcome {
-                Some(Outcome::Failed(error)) => {
-                    // The client must not take this for a missing value: it must see that the reply is
-                    // incomplete.
-                    self.output.close(Closed::Truncated);
-                    return Some((place - steps.start, error));
-                }
-                Some(outcome) => self.send_value(outcome).await,
-                None => self.output.close(Closed::Truncated),
-            }
-        }
-        None
-    }
-
-    /// Checks that keys can be read, before a reply begins that is sent in parts. Returns the first that cannot.
-    async fn read_summaries(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
-        let buffer = self.buffer;
-        let levels = self.levels;
-        let summaries = self.steps[steps].iter();
-        let mut requests = summaries.map(|step| step.with(Action::Summary, buffer, levels));
-        let mut summaries = self.coordinator.stream(&mut requests, VALUES_BYTES_MAX);
-        summaries.set_window(self.window);
-        summaries.omit_events();
-        let mut place = 0;
-        while let Some(outcome) = summaries.next().await {
-            if let Outcome::Failed(error) = outcome {
-                return Some((place, error));
-            }
-            place += 1;
-            self.output.relieve().await;
-            if self.output.closed().is_some() {
-                break;
-            }
-        }
-        None
-    }
-
-    async fn send_value(&mut self, outcome: Outcome) {
-        if let Outcome::Value(Some(value)) = &outcome {
-            count_read(self.counters.stats, true);
-            self.output.bulk(value, self.protocol).await;
-        } else {
-            let stats = self.counters.stats;
-            encode_value(&outcome, false, stats, &mut self.reply());
-        }
-        self.output.relieve().await;
-    }
-
-    /// Combines the outcomes of so many requests without storing them.
-    async fn fold(&mut self, count: usize) -> Folded {
-        let mut folded = Folded::default();
+    /// Replies to an `MSET` or a `DEL` of so many keys, without storing their outcomes.
+    async fn write_several(&mut self, count: usize, shape: Shape) -> Option<(usize, RequestError)> {
+        let mut counted = 0;
+        let mut failed = None;
         for place in 0..count {
             match self.stream.next().await {
-                Some(Outcome::Failed(error)) => {
-                    folded.failed = folded.failed.or(Some((place, error)));
-                }
-                Some(outcome) => {
-                    replies::count_lookup(self.counters.stats, &outcome);
-                    folded.counted += i64::from(counts(&outcome));
-                }
+                Some(Outcome::Failed(error)) => failed = failed.or(Some((place, error))),
+                Some(outcome) => counted += i64::from(counts(&outcome)),
                 None => break,
             }
             self.output.relieve().await;
@@ -378,23 +261,13 @@ impl Run<'_, '_> {
                 break;
             }
         }
-        folded
-    }
-
-    fn reply_folded(
-        &mut self,
-        kind: CommandKind,
-        folded: Folded,
-        encode: impl FnOnce(&Folded, &mut Encoder<'_>),
-    ) -> Option<(usize, RequestError)> {
-        let mut reply = self.output.encoder(self.protocol);
-        match &folded.failed {
+        match (failed, shape) {
             // Its other keys may have been written.
-            Some((_, error)) if kind.is_write() => reply.error(&Retry::NEVER.error(*error)),
-            Some((_, error)) => reply.error(&self.retry.error(*error)),
-            None => encode(&folded, &mut reply),
+            (Some((_, error)), _) => self.reply().error(&Retry::NEVER.error(error)),
+            (None, Shape::Count) => self.reply().integer(counted),
+            (None, _) => self.reply().simple("OK"),
         }
-        folded.failed
+        failed
     }
 
     pub(super) fn reply_error(&mut self, error: RequestError) {

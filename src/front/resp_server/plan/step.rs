@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use quorate_command::{Change, ExpiryArg, PlainSet, Update};
 use quorate_core::model::{Database, Level, Levels};
-use quorate_node::coordinator::{Action, Barrier, Request};
+use quorate_node::coordinator::{Action, Barrier, CommandPart, Request};
 
 /// The levels of requests on a key, and whether other nodes may stand in for its home nodes.
 pub(crate) type LevelsOf<'a> = &'a (dyn Fn(&[u8]) -> (Levels, bool) + Sync);
@@ -16,6 +16,7 @@ pub(crate) type LevelsOf<'a> = &'a (dyn Fn(&[u8]) -> (Levels, bool) + Sync);
 pub(crate) struct KeyStep {
     pub(crate) key: Range<usize>,
     pub(super) verb: Verb,
+    pub(super) part: CommandPart,
 }
 
 #[derive(Debug)]

@@ -22,6 +22,9 @@ impl Batch {
             }
             reply => reply,
         };
+        if let Some(ages) = &mut state.items[expected.item].ages {
+            ages.on_reply(expected.replica);
+        }
         // This node will know the new homes in a moment.
         let is_other_ring = matches!(reply, ReplicaReply::Failed(Some(Refusal::OtherRing)));
         state.items[expected.item].is_to_retry |= is_other_ring;

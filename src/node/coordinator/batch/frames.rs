@@ -39,6 +39,8 @@ pub(super) enum Purpose {
     Expiry(Version),
     /// A request for leases. Its `item` is its place in [`Unsent::lease_calls`].
     Leases,
+    /// A request for ages. Its `item` is its place in [`Unsent::aged_reads`].
+    Ages,
 }
 
 /// An operation for one replica.
@@ -59,12 +61,14 @@ pub(super) type Own = Vec<(SlowOperation, Expected)>;
 
 /// The operations that a step of a batch has caused.
 pub(super) struct Unsent {
-    outbox: Outbox<Expected>,
+    pub(super) outbox: Outbox<Expected>,
     pub(super) own: Own,
     /// The lane for operations that a client waits for, unless they move a large value.
     lane: Lane,
     /// The requests for leases that were added to frames.
     lease_calls: Vec<LeaseCall>,
+    /// The reads that each request for ages is about.
+    pub(super) aged_reads: Vec<Vec<Expected>>,
     /// A home has turned out to be complete for only some partitions, or none. From now on, reads share a frame only within one.
     pub(super) is_by_partition: bool,
 }
@@ -88,6 +92,7 @@ impl Unsent {
                 Lane::Foreground
             },
             lease_calls: Vec::new(),
+            aged_reads: Vec::new(),
             is_by_partition: false,
         }
     }
@@ -158,7 +163,7 @@ impl State {
     fn has_several_partitions(&self, all: &[Expected]) -> bool {
         let on_keys = all
             .iter()
-            .filter(|expected| !matches!(expected.purpose, Purpose::Leases));
+            .filter(|expected| !matches!(expected.purpose, Purpose::Leases | Purpose::Ages));
         let mut partitions = on_keys.map(|expected| self.items[expected.item].partition);
         partitions
             .next()
@@ -266,6 +271,8 @@ impl Batch {
         for &expected in all {
             let read = if matches!(expected.purpose, Purpose::Leases) {
                 self.on_leases(&state.unsent.lease_calls[expected.item], response.as_mut())
+            } else if matches!(expected.purpose, Purpose::Ages) {
+                self.on_ages(state, expected.item, response.as_mut())
             } else if is_ambiguous
                 && state.needs_vote(expected)
                 && let Some(response) = &mut response

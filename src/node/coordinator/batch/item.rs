@@ -4,6 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::ages::ReadAges;
 use super::nearest::Distances;
 use crate::clock::trust::JUMP_MS;
 use crate::context::NodeContext;
@@ -46,6 +47,8 @@ pub(super) struct Item {
     pub(super) final_from: Option<usize>,
     pub(super) partial: Option<Box<PartialRead>>,
     pub(super) states: Option<Box<StateRead>>,
+    /// `Some`: the read has to keep an order with others.
+    pub(super) ages: Option<ReadAges>,
     wanted: Wanted,
     pub(super) operation: Op,
 }
@@ -86,6 +89,7 @@ pub(super) struct Entry {
     hash: u64,
     part: usize,
     may_be_final: bool,
+    is_observed: bool,
     /// `None` for a first attempt.
     earlier: Option<Box<Earlier>>,
     states: Option<Box<StateRead>>,
@@ -98,6 +102,7 @@ impl Entry {
             hash: slot.hash,
             part,
             may_be_final: slot.may_be_final,
+            is_observed: slot.observed.is_some(),
             earlier: slot.earlier.take(),
             states: slot.states.clone(),
         }
@@ -190,6 +195,7 @@ impl Item {
 
     #[expect(clippy::too_many_lines, reason = "one arm for each action")]
     fn of(start: &Start<'_>, entry: Entry) -> Self {
+        let ages = entry.is_observed.then(ReadAges::default);
         let Start {
             shared,
             view,
@@ -313,6 +319,7 @@ impl Item {
             is_lent: homes.is_lent,
             final_from: nearest.map(|nearest| nearest.first),
             partial,
+            ages,
             wanted: Wanted { level, is_dump },
             operation,
         }

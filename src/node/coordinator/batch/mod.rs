@@ -3,6 +3,7 @@
 //! This is the routes `Quorum` and `StandIns`, and the reads and writes of other routes. The requests of one caller are a *part*
 //! of a batch.
 
+mod ages;
 mod answer;
 mod conclude;
 mod frames;

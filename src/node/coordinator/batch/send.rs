@@ -36,6 +36,7 @@ impl Batch {
             }
             self.start_item(state, number);
         }
+        self.ask_for_ages(state);
         self.ask_for_leases(state, dropped);
     }
 

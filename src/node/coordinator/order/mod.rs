@@ -2,10 +2,13 @@
 //!
 //! Requests run in [waves](waves). Where these would be many, requests are combined into one update or one transaction.
 
+mod reads;
 mod waves;
 
 use std::collections::BTreeSet;
 
+pub use self::reads::CommandPart;
+pub(super) use self::reads::{Moments, ObservedRead, apart_from_writes, repeat};
 use self::waves::is_full_barrier;
 pub(super) use self::waves::{Reread, Schedule};
 use super::request::{Action, Barrier, Request};

@@ -6,22 +6,23 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::admission::of_plain;
-use crate::coordinator::Coordinator;
 use crate::coordinator::request::{Action, Outcome, Request, RequestError};
 use crate::coordinator::slot::{Deferred, Next, Slot};
+use crate::coordinator::{CommandPart, Coordinator};
 use crate::drivers::leases::{LocalReads, LocalValue, NotCached};
 use quorate_core::model::{Body, HashedKey, Kind, Level, Millis, Stamp, Summary};
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::{KeyUse, Route};
 
 /// Answers those of these requests that take this route, or sends them on to their homes. Their values count against `room`.
+/// Returns whether it has waited for cached values, so that later reads may have been answered before earlier ones.
 pub(in crate::coordinator) async fn run(
     coordinator: &Coordinator,
     slots: &mut [&mut Slot],
     room: &mut usize,
-) {
+) -> bool {
     let Some(reads) = coordinator.local_reads() else {
-        return;
+        return false;
     };
     if let [slot] = slots
         && slot.large_bytes.is_some()
@@ -44,7 +45,73 @@ pub(in crate::coordinator) async fn run(
             slot.next = Next::Take(Route::Lease);
         }
         answer(coordinator, slots, room);
+        return true;
     }
+    false
+}
+
+/// Takes the moment at which the reads of a wave take effect. Those that leases have answered are looked up again after it, and go
+/// to their homes if they have changed. Single reads that were all answered in their order need no second look.
+pub(in crate::coordinator) fn look_again(
+    coordinator: &Coordinator,
+    slots: &mut [&mut Slot],
+    has_waited: bool,
+    room: &mut usize,
+) {
+    let mut observed = slots
+        .iter()
+        .filter(|slot| slot.observed.is_some())
+        .peekable();
+    if observed.peek().is_none() {
+        return;
+    }
+    let is_single_hit =
+        |slot: &&mut Slot| slot.next == Next::Done && slot.part == CommandPart::Only;
+    let are_in_order = !has_waited && observed.all(is_single_hit);
+    let node = coordinator.node();
+    let (moment, _) = coordinator.0.moments.now(node);
+    let wall = node.env.clock.wall();
+    for slot in slots {
+        let Some(read) = slot.observed.as_deref_mut().map(|read| &mut read.latest) else {
+            continue;
+        };
+        read.until = moment;
+        // A long value is copied by itself, and has no stamp.
+        if slot.next != Next::Done || read.stamp.is_none() {
+            continue;
+        }
+        let again = |reads| {
+            look_up(
+                reads,
+                &slot.request.key,
+                slot.hash,
+                slot.request.level,
+                wall,
+            )
+            .ok()
+        };
+        if are_in_order
+            || coordinator
+                .local_reads()
+                .and_then(again)
+                .map(|cached| stamp_of(&cached))
+                == read.stamp
+        {
+            read.from = moment;
+        } else {
+            read.stamp = None;
+            *room += slot
+                .outcome
+                .take()
+                .as_ref()
+                .map_or_default(Outcome::value_bytes);
+            slot.next = Next::Take(Route::Quorum);
+        }
+    }
+}
+
+fn stamp_of(cached: &LocalValue<'_>) -> Stamp {
+    cached.held.map_or_else(Stamp::default, |held| held.stamp)
 }
 
 /// Gives up the cached values of keys that these requests are about to update. Returns those keys and their hashes.
@@ -113,6 +180,9 @@ fn answer(
             Ok(cached) if let Some(outcome) = outcome_of(&cached, &request.action, room) => {
                 cached.count();
                 hits += 1;
+                if let Some(read) = &mut slot.observed {
+                    read.latest.stamp = Some(stamp_of(&cached));
+                }
                 slot.outcome = Some(outcome);
                 next = Next::Done;
             }

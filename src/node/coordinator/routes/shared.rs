@@ -52,6 +52,10 @@ impl<'a> SharedReads<'a> {
                 (Next::Done, _) if !reread.is_shared => {}
                 (Next::Done, Some(outcome)) => {
                     coordinator.count_route(Route::Shared, 1);
+                    if let Some((read, sent)) = read.observed.as_mut().zip(before.observed.as_ref())
+                    {
+                        read.latest = sent.latest;
+                    }
                     read.fill(if let Outcome::Answered(replies) = outcome {
                         Outcome::Answered(replies.split_off(own_queries.min(replies.len())))
                     } else {

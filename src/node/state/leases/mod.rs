@@ -24,6 +24,7 @@ use quorate_core::model::{
 };
 use quorate_core::wire::CachedMark;
 use quorate_env::Clock;
+use quorate_protocol::snapshot::{Age, Ages};
 use quorate_protocol::{
     ALL_KEYS, GrantRequest, Grantor, Holder, SESSION_AT_HOME, StandingGrantor, Uptime,
     grants_needed,
@@ -40,6 +41,7 @@ pub struct Leases {
     pub(crate) has_sessions: AtomicBool,
     pub(crate) holder: Mutex<Holder>,
     pub(crate) standing: StandingGrants,
+    pub(crate) ages: Arc<Ages>,
     /// The node's watches. Their notices count as recalls, and they share the memory of leases.
     pub watches: Watches,
     /// The memory for grants and cached values together. Each side publishes what it takes, because their locks are
@@ -81,6 +83,7 @@ impl Leases {
         clock: Arc<dyn Clock>,
         memory: &Arc<MemoryLimit>,
     ) -> Self {
+        let ages = Arc::<Ages>::default();
         Self {
             writer,
             started: clock.monotonic(),
@@ -91,7 +94,13 @@ impl Leases {
                 MemoryPart::new(memory, MemoryShare::Leases, LEASES_BYTES_MAX),
             ),
             grantor: Mutex::new(Grantor::new(writer.0 ^ clock.wall_micros())),
-            standing: StandingGrants::new(writer, grants_needed(quorum), clock.wall_micros()),
+            standing: StandingGrants::new(
+                writer,
+                grants_needed(quorum),
+                clock.wall_micros(),
+                Arc::clone(&ages),
+            ),
+            ages,
             clock,
             has_sessions: AtomicBool::new(false),
             holder: Mutex::new(Holder::new(writer, grants_needed(quorum))),
@@ -147,6 +156,28 @@ impl Leases {
             .grants
             .fetch_add(is_granted.into(), Ordering::Relaxed);
         is_granted
+    }
+
+    /// Notes the times of changes from now on, because other nodes may ask for them.
+    #[inline]
+    pub fn begin_ages(&self) {
+        self.ages.begin(|| self.now());
+    }
+
+    /// For how long the states of these keys have been visible to every client, each as an [`Age`]. Call it after they were read.
+    pub fn ages_of(&self, hashes: impl Iterator<Item = u64>) -> Vec<u8> {
+        self.begin_ages();
+        let now = self.now();
+        let has_granted = self.standing.has_granted.load(Ordering::SeqCst);
+        let grantor = has_granted.then(|| lock(&self.standing.grantor));
+        let age = |hash| {
+            let recalled = grantor
+                .as_ref()
+                .and_then(|grantor| grantor.open_until(hash));
+            let since = self.ages.touched(hash).max(recalled.unwrap_or_default());
+            Age::of(now.saturating_sub(since)).0
+        };
+        hashes.map(age).collect()
     }
 
     /// The memory for the recalls of standing grants.
@@ -258,7 +289,13 @@ impl Leases {
     /// Recalls the cached values of a key.
     pub(crate) fn recall_cached(&self, key_hash: u64) {
         if self.has_sessions.load(Ordering::SeqCst) && lock(&self.grantor).is_granted(key_hash) {
-            self.recall_with(|grantor, now| grantor.recall(key_hash, now));
+            self.recall_with(|grantor, now| {
+                let count = grantor.recall(key_hash, now);
+                self.ages.touch(key_hash, || {
+                    grantor.open_until(key_hash, now).unwrap_or(now)
+                });
+                count
+            });
         }
     }
 
@@ -396,6 +433,7 @@ impl ChangeObserver for Leases {
     }
 
     fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>) {
+        self.ages.touch(key.hash, || self.now());
         self.recall_cached(key.hash);
         let changes = &self.standing.changes;
         if self.allows(key.bytes) {

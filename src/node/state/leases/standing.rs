@@ -2,10 +2,11 @@
 //!
 //! Locks are taken in this order: a key in the store or the tally, then the grantor or the holder, never both.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use quorate_core::model::NodeTag;
+use quorate_protocol::snapshot::Ages;
 use quorate_protocol::{SESSION_AT_HOME, StandingGrantor, StandingHolder, Uptime};
 
 /// A node's standing grants, as a grantor and as a holder.
@@ -24,9 +25,9 @@ pub(crate) struct StandingGrants {
 }
 
 impl StandingGrants {
-    pub(super) fn new(writer: NodeTag, need: usize, wall_micros: u64) -> Self {
+    pub(super) fn new(writer: NodeTag, need: usize, wall_micros: u64, ages: Arc<Ages>) -> Self {
         Self {
-            grantor: Mutex::new(StandingGrantor::new(wall_micros)),
+            grantor: Mutex::new(StandingGrantor::new(wall_micros, ages)),
             has_granted: AtomicBool::new(false),
             holder: Mutex::new(StandingHolder::new(writer, need)),
             active_until: AtomicU64::new(0),

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::delays::HolderDelays;
 use crate::lease::grantor::RECALLS_MAX;
 use crate::lease::{EXPIRY_MARGIN, SESSION_AT_HOME, SLEEP_MAX, Uptime};
+use crate::snapshot::Ages;
 use quorate_core::model::{
     ByKeyHash, Database, HashedKey, Keyspaces, Millis, NodeTag, PartitionId, Stamp, Version,
 };
@@ -21,6 +23,8 @@ pub struct StandingGrantor {
     sessions: Vec<StandingSession>,
     /// Numbers sessions and recalls.
     last_number: u64,
+    /// Learns until when each recall was open, once that is forgotten here.
+    ages: Arc<Ages>,
 }
 
 /// Whether a session covers each partition.
@@ -77,10 +81,11 @@ pub struct StandingPush {
 impl StandingGrantor {
     /// `first_number` should be above all numbers of this node's earlier processes, and must not be one of them.
     #[must_use]
-    pub const fn new(first_number: u64) -> Self {
+    pub const fn new(first_number: u64, ages: Arc<Ages>) -> Self {
         Self {
             sessions: Vec::new(),
             last_number: first_number,
+            ages,
         }
     }
 
@@ -106,7 +111,7 @@ impl StandingGrantor {
                 ..StandingSession::default()
             }),
         };
-        session.on_renewal(&renewal, now);
+        session.on_renewal(&renewal, now, &self.ages);
         let horizon = renewal.clock.saturating_add(EXPIRY_MARGIN);
         if renewal.attempt < session.attempt
             || session.delays.is_barred(now)
@@ -116,6 +121,7 @@ impl StandingGrantor {
         }
         if renewal.attempt > session.attempt || (session.is_revoked && session.until <= now) {
             self.last_number += 1;
+            self.ages.touch_all(session.until.min(now));
             *session = StandingSession {
                 id: self.last_number,
                 node,
@@ -242,6 +248,17 @@ impl StandingGrantor {
             .any(|session| session.open(key_hash, now).is_some())
     }
 
+    /// Until when the recalls of a key are or were open, as far as they are still queued.
+    #[must_use]
+    pub fn open_until(&self, key_hash: u64) -> Option<Uptime> {
+        let of_session = |session: &StandingSession| {
+            let queued = session.queued.get(&key_hash);
+            let revoked = session.is_revoked.then_some(session.until);
+            queued.map(|recall| recall.open_until).max(revoked)
+        };
+        self.sessions.iter().filter_map(of_session).max()
+    }
+
     /// A request waits for the open recalls of these keys. Returns the number for [`Self::awaited_until`].
     pub fn on_wait(&mut self, hashes: &[u64], now: Uptime) -> u64 {
         for session in &mut self.sessions {
@@ -317,7 +334,7 @@ impl StandingGrantor {
             .filter(|session| session.id == push.session)
         {
             for &(hash, stamp) in &recalls.keys {
-                session.on_known(hash, stamp, now);
+                session.on_known(hash, stamp, now, &self.ages);
             }
         }
     }
@@ -329,7 +346,7 @@ impl StandingGrantor {
             .iter_mut()
             .filter(|session| notice.holders.contains(&session.holder))
         {
-            session.on_known(notice.hash, notice.stamp, now);
+            session.on_known(notice.hash, notice.stamp, now, &self.ages);
         }
     }
 
@@ -403,7 +420,7 @@ impl StandingSession {
             .map(|recall| recall.stamp)
     }
 
-    fn on_renewal(&mut self, renewal: &StandingRenewal, now: Uptime) {
+    fn on_renewal(&mut self, renewal: &StandingRenewal, now: Uptime, ages: &Ages) {
         if let Some(ms) = renewal.round_trip_ms {
             self.delays.on_round_trip(Duration::from_millis(ms.into()));
         }
@@ -415,18 +432,24 @@ impl StandingSession {
             .applied
             .filter(|position| position.session == self.id)
             .map_or_default(|position| position.number);
-        self.queued.retain(|_, recall| recall.number > applied);
+        self.queued.retain(|hash, recall| {
+            if recall.number <= applied {
+                ages.touch(*hash, || recall.open_until.min(now));
+            }
+            recall.number > applied
+        });
         self.queued.shrink_to(4 * self.queued.len() + 64);
         self.wanted
             .retain(|_, wanted| wanted.recall.number > applied && now < wanted.recall.open_until);
     }
 
     /// The holder serves nothing below this stamp.
-    fn on_known(&mut self, key_hash: u64, stamp: Stamp, now: Uptime) {
+    fn on_known(&mut self, key_hash: u64, stamp: Stamp, now: Uptime, ages: &Ages) {
         if let Entry::Occupied(queued) = self.queued.entry(key_hash)
             && queued.get().stamp <= stamp
         {
-            queued.remove();
+            let recall = queued.remove();
+            ages.touch(key_hash, || recall.open_until.min(now));
         }
         if self.wanted.is_empty() {
             return;

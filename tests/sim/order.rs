@@ -1,0 +1,108 @@
+//! Reads of several keys beside writers: those of a pipeline keep their order, and those of one command show one moment.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use crate::bystanders::with_ring;
+use crate::costs::repeated;
+use crate::deployed::Deployed;
+
+#[test]
+fn reads_keep_their_order_and_show_one_moment() {
+    // The ring of the last seed has nodes of the previous release, which report no ages.
+    for (seed, members) in [(0, 3), (1, 5), (5, 4)] {
+        race(seed, members, 0, 12);
+    }
+}
+
+#[test]
+#[ignore = "slow: many seeds"]
+fn reads_keep_their_order_with_long_values_and_in_all_rings() {
+    for seed in crate::seeds::series(9) {
+        race(
+            seed,
+            3 + (seed % 3) as u8,
+            [0, 0, 9_000, 140_000][seed as usize % 4],
+            24,
+        );
+    }
+}
+
+/// Each round raises all `t` keys in a transaction, and then the `s` keys one after the other. Values begin with `padding` zeros.
+fn race(seed: u64, members: u8, padding: usize, rounds: u64) {
+    with_ring(seed, members, &[], async move |ring| {
+        ring.cluster().network.lock().weather.jitter_ms = 12;
+        let is_over = Cell::new(false);
+        let writer = async {
+            for round in 1..=rounds {
+                let node = (seed + round) as usize % ring.spare;
+                let value = format!("{}{round}", "0".repeat(padding));
+                let sets = repeated(&format!("SET t# {value}"), 0..KEYS, ";");
+                let flips = ["DEL e0 e1 e2", "MSET e0 1 e1 1 e2 1"][round as usize % 2];
+                ring.must(node, &format!("MULTI;{sets};{flips};EXEC")).await;
+                for key in 0..KEYS {
+                    ring.must(
+                        node,
+                        &repeated(&format!("SET s# {value}"), key..key + 1, ""),
+                    )
+                    .await;
+                }
+                // Long enough, now and then, for readers to take leases and for keys to grow old.
+                sleep(Duration::from_millis([0, 0, 400][round as usize % 3])).await;
+            }
+            is_over.set(true);
+        };
+        let readers = (0..ring.spare).map(async |node| {
+            let mut turns = 0;
+            while !is_over.get() {
+                check(&ring, node, turns + node).await;
+                sleep(Duration::from_millis(5 + padding as u64 / 2_000)).await;
+                turns += 1;
+            }
+            assert!(turns >= 4, "n{node} has read only {turns} times");
+        });
+        tokio::join!(biased; Box::pin(writer), join_all(readers));
+    });
+}
+
+async fn check(ring: &Deployed, node: usize, turn: usize) {
+    let numbers = async |commands: String| {
+        let replies = ring.exchange(node, &commands).await.unwrap().join(" ");
+        let number = |word: &str| word.replace("nil", "0").parse::<u64>();
+        let numbers = Result::<Vec<_>, _>::from_iter(replies.split(' ').map(number));
+        numbers.unwrap_or_else(|_| panic!("{commands} through n{node}: {replies:.200}"))
+    };
+    let together = repeated("t#", 0..KEYS, " ");
+    let backwards = (0..KEYS)
+        .rev()
+        .map(|key| repeated("GET s#", key..key + 1, ""));
+    let backwards = Vec::from_iter(backwards).join(";");
+    match turn % 4 {
+        0 => {
+            let found = numbers(format!("MGET {together}")).await;
+            assert!(
+                found.iter().all(|one| *one == found[0]),
+                "n{node}: {found:?}"
+            );
+        }
+        1 => {
+            let found = numbers("EXISTS e0 e1 e2".to_owned()).await;
+            assert!(matches!(found[..], [0 | 3]), "n{node}: {found:?}");
+        }
+        2 => {
+            let found = numbers(format!("{backwards};MGET {together}")).await;
+            let is_whole = found[KEYS..].iter().all(|one| *one == found[KEYS]);
+            assert!(is_whole && found.is_sorted(), "n{node}: {found:?}");
+        }
+        _ => {
+            let twice = repeated("GET t#", 0..KEYS, ";");
+            let found = numbers(format!("{twice};MGET {together};{twice}")).await;
+            assert!(found.is_sorted(), "n{node}: {found:?}");
+        }
+    }
+}
+
+const KEYS: usize = 5;
