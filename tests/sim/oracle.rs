@@ -98,13 +98,12 @@ fn a_failed_request_takes_effect_at_most_once() {
 }
 
 #[test]
-fn only_a_bare_command_may_see_half_a_transaction() {
+fn no_read_may_see_half_a_transaction() {
     let both = ["0 0 3 MULTI INCR a ; INCR b = *2|:1|:1|"];
-    check(
-        &both,
-        "1 1 2 MGET a b = *2|_|$1|1|",
-        "1 1 2 MULTI GET a ; GET b = *2|_|$1|1|",
-    );
+    let whole = "1 1 2 MGET a b = *2|$1|1|$1|1|";
+    check(&both, whole, "1 1 2 MGET a b = *2|_|$1|1|");
+    check(&both, whole, "1 1 2 MULTI GET a ; GET b = *2|_|$1|1|");
+    check(&both, "1 1 2 EXISTS a b = :2|", "1 1 2 EXISTS a b = :1|");
 }
 
 #[test]

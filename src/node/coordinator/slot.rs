@@ -44,7 +44,7 @@ pub(super) struct Slot {
     pub(super) states: Option<Box<StateRead>>,
     pub(super) part: CommandPart,
     /// `Some`: the request is a read that has to keep an order with others.
-    pub(super) observed: Option<Box<ObservedRead>>,
+    pub(super) observed: Option<ObservedRead>,
 }
 
 /// Requests that take a step together, in the order of their pipeline.

@@ -103,11 +103,9 @@ impl Coordinator {
         }
         for slot in slots.iter_mut() {
             let earlier = slot.observed.take();
-            slot.observed = is_due(slot).then(|| {
-                Box::new(ObservedRead {
-                    latest: Observation::UNKNOWN,
-                    earlier: earlier.map_or(Observation::UNKNOWN, |read| read.latest),
-                })
+            slot.observed = is_due(slot).then(|| ObservedRead {
+                latest: Observation::UNKNOWN,
+                earlier: earlier.map_or(Observation::UNKNOWN, |read| read.latest),
             });
         }
         true
@@ -123,7 +121,7 @@ impl Coordinator {
         let mut lacks_room = false;
         let mut is_command_behind = false;
         for slot in slots.iter_mut() {
-            let Some(read) = slot.observed.as_deref_mut() else {
+            let Some(read) = &mut slot.observed else {
                 continue;
             };
             let continues = slot.part == CommandPart::Later;

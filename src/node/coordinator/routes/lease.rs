@@ -72,7 +72,7 @@ pub(in crate::coordinator) fn look_again(
     let (moment, _) = coordinator.0.moments.now(node);
     let wall = node.env.clock.wall();
     for slot in slots {
-        let Some(read) = slot.observed.as_deref_mut().map(|read| &mut read.latest) else {
+        let Some(read) = slot.observed.as_mut().map(|read| &mut read.latest) else {
             continue;
         };
         read.until = moment;
