@@ -188,7 +188,7 @@ impl Run {
         match self.below(8) {
             0 | 1 => {
                 self.restart(&keepers[self.below(keepers.len())..][..1])
-                    .await
+                    .await;
             }
             2 => self.restart(&keepers).await,
             3 if !ring.cluster().is_up(ring.spare) => {
