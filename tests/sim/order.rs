@@ -62,7 +62,7 @@ fn race(seed: u64, members: u8, padding: usize, rounds: u64) {
                 sleep(Duration::from_millis(5 + padding as u64 / 2_000)).await;
                 turns += 1;
             }
-            assert!(turns >= 4, "n{node} has read only {turns} times");
+            assert!(turns >= 5, "n{node} has read only {turns} times");
         });
         tokio::join!(biased; Box::pin(writer), join_all(readers));
     });
@@ -70,7 +70,9 @@ fn race(seed: u64, members: u8, padding: usize, rounds: u64) {
 
 async fn check(ring: &Deployed, node: usize, turn: usize) {
     let numbers = async |commands: String| {
-        let replies = ring.exchange(node, &commands).await.unwrap().join(" ");
+        let mut replies = ring.exchange(node, &commands).await.unwrap();
+        replies.retain(|reply| reply != "OK" && reply != "QUEUED");
+        let replies = replies.join(" ");
         let number = |word: &str| word.replace("nil", "0").parse::<u64>();
         let numbers = Result::<Vec<_>, _>::from_iter(replies.split(' ').map(number));
         numbers.unwrap_or_else(|_| panic!("{commands} through n{node}: {replies:.200}"))
@@ -80,7 +82,7 @@ async fn check(ring: &Deployed, node: usize, turn: usize) {
         .rev()
         .map(|key| repeated("GET s#", key..key + 1, ""));
     let backwards = Vec::from_iter(backwards).join(";");
-    match turn % 4 {
+    match turn % 5 {
         0 => {
             let found = numbers(format!("MGET {together}")).await;
             assert!(
@@ -96,6 +98,15 @@ async fn check(ring: &Deployed, node: usize, turn: usize) {
             let found = numbers(format!("{backwards};MGET {together}")).await;
             let is_whole = found[KEYS..].iter().all(|one| *one == found[KEYS]);
             assert!(is_whole && found.is_sorted(), "n{node}: {found:?}");
+        }
+        3 => {
+            // With so many keys, a transaction reads them as a pipeline does.
+            let others = repeated("other#", 0..16, " ");
+            let found = numbers(format!("MULTI;MGET {together} {others};EXEC")).await;
+            assert!(
+                found[..KEYS].iter().all(|one| *one == found[0]),
+                "n{node}: {found:?}"
+            );
         }
         _ => {
             let twice = repeated("GET t#", 0..KEYS, ";");

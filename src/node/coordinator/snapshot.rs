@@ -1,11 +1,17 @@
-//! Makes the reads of one command show one moment, if their first round does not.
+//! Makes the reads of one command or transaction show one moment.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::changes::{commands_of, take_outcome};
 use super::order::CommandPart;
-use super::{Action, Coordinator, Outcome, Request, RequestError, Together};
+use super::routes::transaction::of_query;
+use super::{Action, Coordinator, Outcome, Request, RequestError, Together, WINDOW_MAX};
 use crate::consensus::UpdateError;
-use quorate_command::Reply;
-use quorate_protocol::snapshot::Snapshot;
+use crate::transactions::PlainReader;
+use quorate_command::{MetadataQuery, Reply};
+use quorate_core::model::{Kind, LARGE_COLLECTION_BYTES, Level};
+use quorate_protocol::snapshot::{Observation, Snapshot};
 
 impl Coordinator {
     /// Whether reads that are not whole by themselves show one moment all the same, because their keys have not changed since.
@@ -67,5 +73,61 @@ impl Coordinator {
             false => others.next(),
         };
         Ok((0..count).map(read).filter_map(outcome).collect())
+    }
+}
+
+impl PlainReader for Coordinator {
+    fn read<'a>(
+        &'a self,
+        keys: &'a [Bytes],
+    ) -> BoxFuture<'a, Result<Vec<Option<(Reply, Observation)>>, UpdateError>> {
+        Box::pin(async move {
+            // As a query, the read leaves a large value on its homes.
+            let query = || Action::Query(vec![MetadataQuery::Usage(0).into()]);
+            let mut requests = keys.iter().map(|key| at_quorum(key, query()));
+            let mut stream = self.stream(&mut requests, keys.len() * LARGE_COLLECTION_BYTES);
+            stream.omit_events();
+            stream.keep_read_order(&|_| CommandPart::Later);
+            let mut found = Vec::with_capacity(keys.len());
+            for _ in keys {
+                if stream.next_beyond_room().await.is_some() {
+                    stream.skip(1);
+                    found.push(None);
+                    continue;
+                }
+                let value = match stream.next().await {
+                    Some(Outcome::Failed(error)) => return Err(of_query(error)),
+                    Some(Outcome::Value(value)) => Some(value.map(|value| (value, Kind::String))),
+                    Some(Outcome::Collection(kind, value)) => Some(Some((value, kind))),
+                    _ => None,
+                };
+                let observation = stream.observation();
+                let is_short = |(value, _): &(Bytes, Kind)| value.len() < LARGE_COLLECTION_BYTES;
+                let value = value.filter(|value| {
+                    observation.state.is_some() && value.as_ref().is_none_or(is_short)
+                });
+                found.push(value.map(|value| {
+                    let seen = value.map(|(value, kind)| (value, kind, stream.expires_at()));
+                    (Reply::Seen(seen, None), observation)
+                }));
+            }
+            Ok(found)
+        })
+    }
+
+    fn is_whole<'a>(&'a self, snapshot: &'a Snapshot, keys: &'a [Bytes]) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let read = |place: usize| at_quorum(&keys[place], Action::Summary);
+            snapshot.is_whole() || self.confirm(snapshot, &read, WINDOW_MAX).await
+        })
+    }
+}
+
+fn at_quorum(key: &Bytes, action: Action) -> Request {
+    Request {
+        key: key.clone(),
+        action,
+        level: Level::Quorum,
+        is_sloppy: false,
     }
 }

@@ -18,7 +18,7 @@ use super::routes::shared::SharedReads;
 use super::slot::{Deferred, Next, Slot, Slots};
 use super::{Action, Coordinator, RequestError};
 use quorate_command::Update;
-use quorate_core::model::Kind;
+use quorate_core::model::{Kind, Millis};
 use quorate_env::pin_in_place;
 use quorate_net::LARGE_BYTES;
 use quorate_protocol::snapshot::Observation;
@@ -127,6 +127,15 @@ impl<'a> Stream<'a> {
             }
             Some(_) | None => Observation::UNKNOWN,
         }
+    }
+
+    /// When the value expires that the read of the last [observation](Self::observation) has found.
+    pub(super) fn expires_at(&self) -> Option<Millis> {
+        self.slots[..self.taken]
+            .last()?
+            .observed
+            .as_ref()?
+            .expires_at
     }
 
     /// Repeats the reads that have run ahead, because the caller repeats an earlier one.

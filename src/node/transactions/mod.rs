@@ -67,6 +67,7 @@ mod location;
 mod locks;
 mod messages;
 mod placement;
+mod plain_reads;
 mod queues;
 mod remote;
 mod sender;
@@ -90,6 +91,7 @@ use tokio::time::Instant;
 
 use self::kept_values::KeptValues;
 use self::key_usage::UsedKeys;
+pub(crate) use self::plain_reads::PlainReader;
 use self::queues::{Queues, Ticket};
 use self::sender::Accounts;
 use self::sequences::Sequences;
@@ -232,7 +234,11 @@ impl Transactions {
     ///
     /// # Errors
     /// If it was not committed, or this is not known.
-    pub(crate) async fn run(&self, mut work: Work) -> Result<Reply, UpdateError> {
+    pub(crate) async fn run(
+        &self,
+        mut work: Work,
+        reader: &dyn PlainReader,
+    ) -> Result<Reply, UpdateError> {
         let updater = &self.0.updater;
         let env = &self.0.node.env;
         let until = env.clock.monotonic() + updater.lock_wait_max();
@@ -249,7 +255,7 @@ impl Transactions {
         } else if work.is_update {
             return Ok(Reply::Nil);
         } else if work.is_read {
-            if let Some(reply) = Box::pin(self.read(&mut work, until)).await? {
+            if let Some(reply) = Box::pin(self.read(&mut work, reader, until)).await? {
                 return Ok(reply);
             }
         } else if self.is_outdated(&work.watched).await? {

@@ -7,12 +7,22 @@ use tokio::time::{Instant, sleep};
 
 use super::allowance::LargeTurn;
 use super::evaluation::{Basis, Effect};
+use super::plain_reads::{PlainReader, PlainReads};
 use super::remote::Needed;
 use super::work::{Need, WatchedKey, Work};
 use super::{KEYS_AT_ONCE, PAUSE, RetryReason, Transactions, not_applied};
 use crate::consensus::{PendingUpdate, UpdateError};
 use quorate_command::{Change, Reply, State, States};
 use quorate_core::model::{Database, KeyLock, Kind, LARGE_COLLECTION_BYTES, Millis};
+
+/// What one attempt at a snapshot has read.
+struct Found<'a> {
+    states: States,
+    plain: PlainReads<'a>,
+    /// The versions of the keys that were read through their proposers.
+    seen: Vec<WatchedKey>,
+    bytes: usize,
+}
 
 impl Transactions {
     /// The content version of each key. Waits for transactions that have locked them.
@@ -48,11 +58,12 @@ impl Transactions {
     pub(super) async fn read(
         &self,
         work: &mut Work,
+        reader: &dyn PlainReader,
         until: Instant,
     ) -> Result<Option<Reply>, UpdateError> {
         let turn = LargeTurn::new();
         for _ in 0..SNAPSHOTS_MAX {
-            match self.snapshot(work, until, &turn).await {
+            match self.snapshot(work, reader, until, &turn).await {
                 Ok(reply) => return Ok(Some(reply)),
                 Err(RetryReason::TooLarge(result)) => return result.map(Some),
                 Err(RetryReason::Unavailable(_, error) | RetryReason::Failed(error)) => {
@@ -72,56 +83,38 @@ impl Transactions {
     }
 
     /// Reads all values, and then all versions again. If none has changed, the keys had these values at the same time,
-    /// between the two reads.
+    /// between the two reads. [Plain reads](PlainReads) mostly show that by themselves.
     async fn snapshot(
         &self,
         work: &mut Work,
+        reader: &dyn PlainReader,
         until: Instant,
         turn: &LargeTurn,
     ) -> Result<Reply, RetryReason> {
-        let mut states = States::new(Database::default());
-        let mut seen = Vec::new();
-        let mut bytes = 0;
+        let mut found = Found {
+            states: States::new(Database::default()),
+            plain: PlainReads::new(reader),
+            seen: Vec::new(),
+            bytes: 0,
+        };
         // Answers about remote values hold for one time.
         let mut asked_at = None;
         let reply = loop {
-            let unread = work.keys.iter().filter(|(key, _)| states.of(key).is_none());
-            let unread = Vec::from_iter(unread.map(|(key, need)| (key.clone(), *need)));
-            for round in unread.chunks(KEYS_AT_ONCE) {
-                let is_lazy = self.room_for_copies(bytes, turn) == 0;
-                for ((key, need), reply) in round.iter().zip(self.read_round(round, is_lazy).await?)
-                {
-                    let room = self.room_for_copies(bytes, turn);
-                    let state = self.state_of(key, *need, reply, None, room).await?;
-                    bytes += key.len() + state.copied_bytes();
-                    self.reserve(bytes, work.keys.len(), turn)?;
-                    seen.push(WatchedKey {
-                        key: key.clone(),
-                        seen: state.sighting(),
-                        is_elusive: false,
-                        witness: None,
-                    });
-                    states.insert(key.clone(), state, Millis(0));
-                }
-            }
+            Box::pin(self.read_unread(work, &mut found, turn)).await?;
+            let states = &mut found.states;
             let now = asked_at
                 .take()
                 .unwrap_or_else(|| self.0.updater.expiry_time());
             let trial = self
-                .evaluate(work, Basis::Known(&states, &[]), now, until)
+                .evaluate(work, Basis::Known(states, &[]), now, until)
                 .await?;
             if matches!(trial.effect, Effect::Applied(..) | Effect::Refused(_)) {
                 trial.report();
             }
             match trial.effect {
                 Effect::Lacking(_) => {
-                    Box::pin(self.supply(
-                        &mut states,
-                        None,
-                        Needed::Replies(work.lacking_runs),
-                        turn,
-                    ))
-                    .await?;
+                    Box::pin(self.supply(states, None, Needed::Replies(work.lacking_runs), turn))
+                        .await?;
                     asked_at = Some(now);
                 }
                 Effect::Applied(replies, _) => break Reply::Array(replies),
@@ -130,8 +123,61 @@ impl Transactions {
                 Effect::Outgrown => asked_at = Some(now),
             }
         };
-        let is_torn = seen.len() > 1 && self.is_outdated(&seen).await?;
+        let Found { plain, seen, .. } = found;
+        let is_torn = seen.len() + plain.len() > 1
+            && (self.is_outdated(&seen).await? || !plain.are_whole(!seen.is_empty()).await);
         (!is_torn).then_some(reply).ok_or(RetryReason::Conflict)
+    }
+
+    /// Reads the keys of a transaction that it has no state of yet.
+    async fn read_unread(
+        &self,
+        work: &Work,
+        found: &mut Found<'_>,
+        turn: &LargeTurn,
+    ) -> Result<(), RetryReason> {
+        let unread = work
+            .keys
+            .iter()
+            .filter(|(key, _)| found.states.of(key).is_none());
+        let unread = Vec::from_iter(unread.map(|(key, need)| (key.clone(), *need)));
+        let is_plain = PlainReads::suit(work, self.0.node.quorum);
+        for round in unread.chunks(if is_plain {
+            2 * KEYS_AT_ONCE
+        } else {
+            KEYS_AT_ONCE
+        }) {
+            let is_lazy = self.room_for_copies(found.bytes, turn) == 0;
+            let mut replies = vec![None; round.len()];
+            if is_plain && !is_lazy {
+                let keys = round.iter().map(|(key, _)| key.clone());
+                replies = found.plain.read(keys.collect()).await?;
+            }
+            let rest = round
+                .iter()
+                .zip(&replies)
+                .filter(|(_, reply)| reply.is_none());
+            let rest = Vec::from_iter(rest.map(|(wanted, _)| wanted.clone()));
+            let mut others = self.read_round(&rest, is_lazy).await?.into_iter();
+            for ((key, need), reply) in round.iter().zip(replies) {
+                let is_other = reply.is_none();
+                let reply = reply
+                    .or_else(|| others.next())
+                    .ok_or(UpdateError::Unanswered)?;
+                let room = self.room_for_copies(found.bytes, turn);
+                let state = self.state_of(key, *need, reply, None, room).await?;
+                found.bytes += key.len() + state.copied_bytes();
+                self.reserve(found.bytes, work.keys.len(), turn)?;
+                found.seen.extend(is_other.then(|| WatchedKey {
+                    key: key.clone(),
+                    seen: state.sighting(),
+                    is_elusive: false,
+                    witness: None,
+                }));
+                found.states.insert(key.clone(), state, Millis(0));
+            }
+        }
+        Ok(())
     }
 
     /// The state that a read, or this lock, has found. A value is copied from this node's store only if it fits into `room`.

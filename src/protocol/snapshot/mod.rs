@@ -6,30 +6,47 @@
 mod ages;
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 pub use ages::{Age, Ages};
-use quorate_core::model::Stamp;
+use quorate_core::model::Summary;
 
 /// A point in time on one node. No two that it takes are equal, however coarse its clock is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
-    /// A reading of the node's monotonic clock.
-    pub time: Duration,
-    /// Orders the moments with one reading.
-    pub number: u64,
+    nanos: u64,
+    number: u64,
 }
 
 impl Moment {
-    const MAX: Self = Self::after(Duration::MAX);
+    const FIRST: Self = Self::new(Duration::ZERO, 0);
+    const MAX: Self = Self::after(Duration::from_nanos(u64::MAX));
+
+    /// `time` is a reading of the node's monotonic clock, and `number` orders the moments with one reading.
+    #[must_use]
+    pub const fn new(time: Duration, number: u64) -> Self {
+        let nanos = time.as_nanos() as u64;
+        Self { nanos, number }
+    }
 
     /// The moment after all that have this reading of the clock.
     #[must_use]
     pub const fn after(time: Duration) -> Self {
-        Self {
-            time,
-            number: u64::MAX,
-        }
+        Self::new(time, u64::MAX)
+    }
+}
+
+/// Eight bytes that stand for the state of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fingerprint(NonZeroU64);
+
+impl Fingerprint {
+    /// The fingerprint of a record, or of a key that has none.
+    #[must_use]
+    pub fn of(held: Option<Summary>) -> Self {
+        let stamp = held.map(|held| held.stamp);
+        Self(NonZeroU64::MIN | BuildHasherDefault::<DefaultHasher>::new().hash_one(stamp))
     }
 }
 
@@ -38,8 +55,8 @@ impl Moment {
 /// The key had it from `from` to `until`. If `from` is the later one, the read is *young*: the key had that state at some time between the two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Observation {
-    /// Names the state, also that of a missing key. `None`: the read has not reported it.
-    pub stamp: Option<Stamp>,
+    /// `None`: the read has not reported which state it has found.
+    pub state: Option<Fingerprint>,
     /// The state was visible to every client by then.
     pub from: Moment,
     /// The read began after this moment, so no later state was visible before it.
@@ -49,17 +66,14 @@ pub struct Observation {
 impl Observation {
     /// A read of which nothing is known.
     pub const UNKNOWN: Self = Self {
-        stamp: None,
+        state: None,
         from: Moment::MAX,
         until: Moment::after(Duration::ZERO),
     };
     /// A read that promises no order, such as one at level `one`.
     pub const UNORDERED: Self = Self {
-        stamp: None,
-        from: Moment {
-            time: Duration::ZERO,
-            number: 0,
-        },
+        state: None,
+        from: Moment::FIRST,
         until: Moment::MAX,
     };
 
@@ -68,7 +82,7 @@ impl Observation {
     pub fn complete(&mut self, floor: Moment, now: Moment, earlier: Self) {
         if *self != Self::UNORDERED {
             self.from = self.from.max(floor).min(now);
-            if self.stamp.is_some() && self.stamp == earlier.stamp {
+            if self.state.is_some() && self.state == earlier.state {
                 self.from = self.from.min(earlier.from);
             }
         }
@@ -76,11 +90,6 @@ impl Observation {
 
     fn is_young(self) -> bool {
         self.from > self.until
-    }
-
-    /// Eight bytes that stand for the state.
-    fn fingerprint(self) -> Option<u64> {
-        Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(self.stamp?))
     }
 }
 
@@ -108,8 +117,8 @@ impl ReadOrder {
 /// Checks that the reads of one command show one moment. It takes eight bytes for each.
 #[derive(Debug)]
 pub struct Snapshot {
-    /// 0: the state is not known, or does not matter.
-    fingerprints: Vec<u64>,
+    /// `None`: the state is not known, or does not matter.
+    fingerprints: Vec<Option<Fingerprint>>,
     /// The time that the spans of all reads have in common, apart from those of young ones.
     from: Moment,
     until: Moment,
@@ -139,7 +148,7 @@ impl Snapshot {
     pub fn push(&mut self, read: Observation) {
         if read != Observation::UNORDERED {
             self.ordered += 1;
-            self.unnamed += usize::from(read.stamp.is_none());
+            self.unnamed += usize::from(read.state.is_none());
             self.until = self.until.min(read.until);
             if read.is_young() {
                 self.young += 1;
@@ -148,7 +157,13 @@ impl Snapshot {
                 self.from = self.from.max(read.from);
             }
         }
-        self.fingerprints.push(read.fingerprint().unwrap_or(0));
+        self.fingerprints.push(read.state);
+    }
+
+    /// Notes a read that was made in another way, at an unknown moment. The caller confirms that one itself.
+    pub const fn add_unobserved(&mut self) {
+        self.ordered += 1;
+        self.from = Moment::MAX;
     }
 
     /// Whether the reads show one moment as they are.
@@ -163,16 +178,17 @@ impl Snapshot {
     /// A single young key is left out, so one busy counter does no harm: all others had their states when it was read.
     pub fn to_confirm(&self) -> Option<impl Iterator<Item = usize> + Clone> {
         let exempt = (self.young == 1 && self.from <= self.until).then_some(self.last_young);
-        let is_exempt_unnamed = exempt.is_some_and(|place| self.fingerprints[place] == 0);
+        let is_exempt_unnamed = exempt.is_some_and(|place| self.fingerprints[place].is_none());
         let places = 0..self.fingerprints.len();
-        let is_due = move |place: &usize| self.fingerprints[*place] != 0 && exempt != Some(*place);
+        let is_due =
+            move |place: &usize| self.fingerprints[*place].is_some() && exempt != Some(*place);
         (self.unnamed == usize::from(is_exempt_unnamed)).then(|| places.filter(is_due))
     }
 
     /// Whether a later read has found the same state as the one at this place.
     #[must_use]
     pub fn is_unchanged(&self, place: usize, again: Observation) -> bool {
-        again.fingerprint() == Some(self.fingerprints[place])
+        again.state == self.fingerprints[place]
     }
 }
 
@@ -180,22 +196,13 @@ impl Snapshot {
 mod tests {
     use super::*;
 
-    use quorate_core::model::{HlcTime, NodeTag, Version};
-
     fn at(number: u64) -> Moment {
-        Moment {
-            time: Duration::from_millis(1),
-            number,
-        }
+        Moment::new(Duration::from_millis(1), number)
     }
 
-    fn read(version: u64, from: u64, until: u64) -> Observation {
-        let version = Version {
-            hlc: HlcTime(version),
-            node: NodeTag(1),
-        };
+    fn read(state: u64, from: u64, until: u64) -> Observation {
         Observation {
-            stamp: Some(Stamp::fresh(version)),
+            state: NonZeroU64::new(state).map(Fingerprint),
             from: at(from),
             until: at(until),
         }
@@ -232,7 +239,7 @@ mod tests {
     fn only_a_single_young_key_needs_no_confirmation() {
         let [old, young, later] = [read(1, 2, 5), read(2, 7, 5), read(3, 8, 8)];
         let unnamed = Observation {
-            stamp: None,
+            state: None,
             ..young
         };
         assert!(snapshot(&[old, old, Observation::UNORDERED]).is_whole());
@@ -249,6 +256,9 @@ mod tests {
             assert!(!snapshot.is_whole());
             assert_eq!(snapshot.to_confirm().map(Vec::from_iter), due);
         }
+        let mut mixed = snapshot(&[old, young]);
+        mixed.add_unobserved();
+        assert_eq!(mixed.to_confirm().map(Vec::from_iter), Some(vec![0, 1]));
         let both = snapshot(&[old, later]);
         assert!(both.is_unchanged(0, read(1, 9, 9)) && !both.is_unchanged(1, read(4, 9, 9)));
     }

@@ -118,6 +118,35 @@ fn reads_take_one_round_trip_and_a_busy_key_adds_one() {
 }
 
 #[test]
+fn a_sort_by_many_keys_costs_about_as_much_as_their_reads() {
+    with_ring(0, 5, &[], async |ring| {
+        ring.must(0, &repeated("HSET p:# price -#;SADD ids #", 0..600, ";"))
+            .await;
+        ring.must(0, "EXPIRE p:000007 3600").await;
+        ring.set_delay(DELAY_MS);
+        let node = ring.proxies[0];
+        let reads = repeated("HGET p:# price", 0..600, ";");
+        let (piped, (trips_piped, _)) = ring.cost(ring.round_trips(node, &reads)).await;
+        let sort = "SORT ids BY p:*->price LIMIT 0 2";
+        let (sorted, (trips, reply)) = ring.cost(ring.round_trips(ring.proxies[1], sort)).await;
+        assert_eq!(reply, "000599 000598");
+        assert!(
+            trips <= 2 * trips_piped && sorted.sent <= 2 * piped.sent,
+            "{trips} against {trips_piped}; {sorted:?} against {piped:?}"
+        );
+        let ttls = format!(
+            "MULTI;{};TTL p:000007;EXEC",
+            repeated("HLEN p:#", 0..20, ";")
+        );
+        let ttl = ring.must(node, &ttls).await;
+        assert!(
+            (3_590..=3_600).contains(&ttl.rsplit(' ').next().unwrap().parse().unwrap()),
+            "{ttl}"
+        );
+    });
+}
+
+#[test]
 fn commands_without_replies_share_their_round_trips() {
     with_ring(0, 4, &[], async |ring| {
         ring.set_delay(DELAY_MS);

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::item::{Item, Mode};
 use super::{Batch, Expected, Purpose, State};
-use quorate_core::model::Stamp;
+use crate::coordinator::order::ObservedRead;
 use quorate_core::wire::{FrameError, OPERATIONS_MAX, call, pack_hashes};
 use quorate_net::{LARGE_BYTES, Response};
 use quorate_protocol::snapshot::{Age, Moment, Observation};
@@ -109,17 +109,17 @@ impl Batch {
     }
 
     /// Notes what a read that has succeeded shows about its time.
-    pub(super) fn observe_read(&self, item: &Item, observation: &mut Observation) {
+    pub(super) fn observe_read(&self, item: &Item, read: &mut ObservedRead) {
         let Some((op, ages)) = item.read().zip(item.ages.as_ref()) else {
             return;
         };
         if self.mode == Mode::Unordered || op.was_sloppy() {
-            *observation = Observation::UNORDERED;
+            read.latest = Observation::UNORDERED;
         } else if let Some(Ok(held)) = op.outcome() {
-            observation.stamp = Some(held.map_or_else(Stamp::default, |held| held.stamp));
+            read.on_found(*held);
             let mut replied = (0..op.replicas()).filter(|replica| op.has_replied(*replica));
             if !op.has_disagreed() && replied.all(|replica| ages.reported & bit(replica) != 0) {
-                observation.from = Moment::after(ages.quiet_since);
+                read.latest.from = Moment::after(ages.quiet_since);
             }
         }
     }

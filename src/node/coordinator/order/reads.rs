@@ -10,9 +10,9 @@ use crate::context::NodeContext;
 use crate::coordinator::Coordinator;
 use crate::coordinator::request::{Outcome, Request};
 use crate::coordinator::slot::{Deferred, Next, Slot};
-use quorate_core::model::{Flushes, Level, lock};
+use quorate_core::model::{Flushes, Level, Millis, Summary, lock};
 use quorate_protocol::Combination;
-use quorate_protocol::snapshot::{Moment, Observation, ReadOrder};
+use quorate_protocol::snapshot::{Fingerprint, Moment, Observation, ReadOrder};
 
 /// Which part of its command a request is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,6 +32,15 @@ pub(in crate::coordinator) struct ObservedRead {
     pub(in crate::coordinator) latest: Observation,
     /// That of the last try, if the read is repeated.
     earlier: Observation,
+    /// When the value that it has found expires.
+    pub(in crate::coordinator) expires_at: Option<Millis>,
+}
+
+impl ObservedRead {
+    pub(in crate::coordinator) fn on_found(&mut self, held: Option<Summary>) {
+        self.latest.state = Some(Fingerprint::of(held));
+        self.expires_at = held.and_then(|held| held.expires_at);
+    }
 }
 
 /// The source of this node's [moments](Moment).
@@ -68,10 +77,7 @@ impl Moments {
         let mut state = lock(&self.state);
         let known = (node.flushes.all(), node.view.borrow().version());
         state.number += 1;
-        let now = Moment {
-            time: self.since_start(node.env.clock.monotonic()),
-            number: state.number,
-        };
+        let now = Moment::new(self.since_start(node.env.clock.monotonic()), state.number);
         if state.known != known {
             state.known = known;
             state.known_from = now;
@@ -106,6 +112,7 @@ impl Coordinator {
             slot.observed = is_due(slot).then(|| ObservedRead {
                 latest: Observation::UNKNOWN,
                 earlier: earlier.map_or(Observation::UNKNOWN, |read| read.latest),
+                expires_at: None,
             });
         }
         true

@@ -12,6 +12,7 @@ use crate::coordinator::{CommandPart, Coordinator};
 use crate::drivers::leases::{LocalReads, LocalValue, NotCached};
 use quorate_core::model::{Body, HashedKey, Kind, Level, Millis, Stamp, Summary};
 use quorate_net::LARGE_BYTES;
+use quorate_protocol::snapshot::Fingerprint;
 use quorate_protocol::{KeyUse, Route};
 
 /// Answers those of these requests that take this route, or sends them on to their homes. Their values count against `room`.
@@ -76,8 +77,8 @@ pub(in crate::coordinator) fn look_again(
             continue;
         };
         read.until = moment;
-        // A long value is copied by itself, and has no stamp.
-        if slot.next != Next::Done || read.stamp.is_none() {
+        // A long value is copied by itself, and reports no state.
+        if slot.next != Next::Done || read.state.is_none() {
             continue;
         }
         let again = |reads| {
@@ -94,12 +95,12 @@ pub(in crate::coordinator) fn look_again(
             || coordinator
                 .local_reads()
                 .and_then(again)
-                .map(|cached| stamp_of(&cached))
-                == read.stamp
+                .map(|cached| Fingerprint::of(cached.held))
+                == read.state
         {
             read.from = moment;
         } else {
-            read.stamp = None;
+            read.state = None;
             *room += slot
                 .outcome
                 .take()
@@ -108,10 +109,6 @@ pub(in crate::coordinator) fn look_again(
             slot.next = Next::Take(Route::Quorum);
         }
     }
-}
-
-fn stamp_of(cached: &LocalValue<'_>) -> Stamp {
-    cached.held.map_or_else(Stamp::default, |held| held.stamp)
 }
 
 /// Gives up the cached values of keys that these requests are about to update. Returns those keys and their hashes.
@@ -181,7 +178,7 @@ fn answer(
                 cached.count();
                 hits += 1;
                 if let Some(read) = &mut slot.observed {
-                    read.latest.stamp = Some(stamp_of(&cached));
+                    read.on_found(cached.held);
                 }
                 slot.outcome = Some(outcome);
                 next = Next::Done;

@@ -55,6 +55,7 @@ impl<'a> SharedReads<'a> {
                     if let Some((read, sent)) = read.observed.as_mut().zip(before.observed.as_ref())
                     {
                         read.latest = sent.latest;
+                        read.expires_at = sent.expires_at;
                     }
                     read.fill(if let Outcome::Answered(replies) = outcome {
                         Outcome::Answered(replies.split_off(own_queries.min(replies.len())))

@@ -338,7 +338,7 @@ impl Coordinator {
     async fn transact(&self, mut work: Work) -> Result<Reply, UpdateError> {
         self.count_route(Route::Transaction, 1);
         loop {
-            let mut reply = self.0.transactions.run(work.clone()).await?;
+            let mut reply = self.0.transactions.run(work.clone(), self).await?;
             if work.is_redirected() {
                 continue;
             }
@@ -408,7 +408,7 @@ impl Messenger for ConnectionMessenger {
 }
 
 /// The error of a transaction whose query of the ring has failed.
-fn of_query(error: RequestError) -> UpdateError {
+pub(in crate::coordinator) fn of_query(error: RequestError) -> UpdateError {
     match error {
         RequestError::Update(error) => error,
         RequestError::Read(why) | RequestError::Write(why) => UpdateError::NotApplied(why),
