@@ -48,6 +48,18 @@ impl Request {
     }
 }
 
+/// Which part of its command a request is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum CommandPart {
+    /// The command has no other request, or is no read.
+    #[default]
+    Only,
+    /// The first read of a command on several keys.
+    First,
+    /// A further read of such a command.
+    Later,
+}
+
 /// What to do with a key.
 #[derive(Debug, Clone)]
 pub enum Action {

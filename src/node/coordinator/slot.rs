@@ -2,11 +2,11 @@
 
 use smallvec::SmallVec;
 
-use super::order::{CommandPart, ObservedRead};
-use super::request::{Outcome, Request, RequestError};
+use super::request::{CommandPart, Outcome, Request, RequestError};
 use super::state_read::StateRead;
 use crate::context::NodeContext;
-use quorate_core::model::{Millis, Record, Stamp, Version};
+use quorate_core::model::{Millis, Record, Stamp, Summary, Version};
+use quorate_protocol::snapshot::{Fingerprint, Observation};
 use quorate_protocol::{Combination, FirstTry, Route, WriteOp};
 
 /// One request, from the moment at which it is taken until its outcome is. Routes change it in place.
@@ -45,6 +45,23 @@ pub(super) struct Slot {
     pub(super) part: CommandPart,
     /// `Some`: the request is a read that has to keep an order with others.
     pub(super) observed: Option<ObservedRead>,
+}
+
+/// What a read that has to keep an order has found out about its time.
+#[derive(Debug)]
+pub(super) struct ObservedRead {
+    pub(super) latest: Observation,
+    /// That of the last try, if the read is repeated.
+    pub(super) earlier: Observation,
+    /// When the value that it has found expires.
+    pub(super) expires_at: Option<Millis>,
+}
+
+impl ObservedRead {
+    pub(super) fn on_found(&mut self, held: Option<Summary>) {
+        self.latest.state = Some(Fingerprint::of(held));
+        self.expires_at = held.and_then(|held| held.expires_at);
+    }
 }
 
 /// Requests that take a step together, in the order of their pipeline.

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
-use super::order::{CommandPart, PipelineOrder, Schedule, apart_from_writes, repeat};
-use super::request::{Outcome, Request};
+use super::order::{PipelineOrder, Schedule, apart_from_writes, repeat};
+use super::request::{CommandPart, Outcome, Request};
 use super::router::Router;
 use super::routes::shared::SharedReads;
 use super::slot::{Deferred, Next, Slot, Slots};

@@ -66,11 +66,15 @@ impl<'a> PlainReads<'a> {
         self.keys.len()
     }
 
-    /// Whether all these keys had their states at one moment. `has_others`: that must also be after the caller's own reads.
-    pub(super) async fn are_whole(mut self, has_others: bool) -> bool {
-        if has_others {
+    /// The caller has read a key by itself, and will check at the end that it has not changed. The moment must come after this.
+    pub(super) const fn on_other_read(&mut self) {
+        if !self.keys.is_empty() {
             self.snapshot.add_unobserved();
         }
+    }
+
+    /// Whether all these keys had their states at one moment.
+    pub(super) async fn are_whole(&self) -> bool {
         self.reader.is_whole(&self.snapshot, &self.keys).await
     }
 }

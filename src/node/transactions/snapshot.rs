@@ -125,7 +125,7 @@ impl Transactions {
         };
         let Found { plain, seen, .. } = found;
         let is_torn = seen.len() + plain.len() > 1
-            && (self.is_outdated(&seen).await? || !plain.are_whole(!seen.is_empty()).await);
+            && (!plain.are_whole().await || self.is_outdated(&seen).await?);
         (!is_torn).then_some(reply).ok_or(RetryReason::Conflict)
     }
 
@@ -159,6 +159,9 @@ impl Transactions {
                 .filter(|(_, reply)| reply.is_none());
             let rest = Vec::from_iter(rest.map(|(wanted, _)| wanted.clone()));
             let mut others = self.read_round(&rest, is_lazy).await?.into_iter();
+            if !rest.is_empty() {
+                found.plain.on_other_read();
+            }
             for ((key, need), reply) in round.iter().zip(replies) {
                 let is_other = reply.is_none();
                 let reply = reply

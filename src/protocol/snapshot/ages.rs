@@ -29,6 +29,39 @@ impl Age {
     }
 }
 
+/// The ages that replicas have reported for one read.
+#[derive(Debug, Default)]
+pub struct ReadAges {
+    /// A bit for each replica whose last reply has an age.
+    reported: u64,
+    quiet_since: Duration,
+}
+
+impl ReadAges {
+    /// A replica has replied. Its age, if any, comes next.
+    pub const fn on_reply(&mut self, replica: usize) {
+        self.reported &= !bit(replica);
+    }
+
+    /// The age of a replica's last reply has arrived at this time.
+    pub fn on_age(&mut self, replica: usize, age: Age, now: Duration) {
+        self.reported |= bit(replica);
+        self.quiet_since = self.quiet_since.max(now.saturating_sub(age.at_least()));
+    }
+
+    /// Since when the replies of these replicas have been visible. `None`: one of them has no age.
+    pub fn quiet_since(&self, mut replied: impl Iterator<Item = usize>) -> Option<Duration> {
+        replied
+            .all(|replica| self.reported & bit(replica) != 0)
+            .then_some(self.quiet_since)
+    }
+}
+
+/// 0 for a replica beyond the bits, which then never counts as reported.
+const fn bit(replica: usize) -> u64 {
+    1_u64.unbounded_shl(replica as u32)
+}
+
 /// When each key has last changed on a home, or had an open recall there. Keys share stripes, which makes some look younger.
 #[derive(Debug, Default)]
 pub struct Ages {

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-pub use ages::{Age, Ages};
+pub use ages::{Age, Ages, ReadAges};
 use quorate_core::model::Summary;
 
 /// A point in time on one node. No two that it takes are equal, however coarse its clock is.

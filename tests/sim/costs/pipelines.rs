@@ -120,16 +120,16 @@ fn reads_take_one_round_trip_and_a_busy_key_adds_one() {
 #[test]
 fn a_sort_by_many_keys_costs_about_as_much_as_their_reads() {
     with_ring(0, 5, &[], async |ring| {
-        ring.must(0, &repeated("HSET p:# price -#;SADD ids #", 0..600, ";"))
+        ring.must(0, &repeated("HSET p:# price -#;SADD ids #", 0..3_000, ";"))
             .await;
         ring.must(0, "EXPIRE p:000007 3600").await;
         ring.set_delay(DELAY_MS);
         let node = ring.proxies[0];
-        let reads = repeated("HGET p:# price", 0..600, ";");
+        let reads = repeated("HGET p:# price", 0..3_000, ";");
         let (piped, (trips_piped, _)) = ring.cost(ring.round_trips(node, &reads)).await;
         let sort = "SORT ids BY p:*->price LIMIT 0 2";
         let (sorted, (trips, reply)) = ring.cost(ring.round_trips(ring.proxies[1], sort)).await;
-        assert_eq!(reply, "000599 000598");
+        assert_eq!(reply, "002999 002998");
         assert!(
             trips <= 2 * trips_piped && sorted.sent <= 2 * piped.sent,
             "{trips} against {trips_piped}; {sorted:?} against {piped:?}"

@@ -184,7 +184,9 @@ impl Run<'_, '_> {
         snapshot: &Snapshot,
         first: &mut Vec<Outcome>,
     ) -> Result<Option<Vec<Outcome>>, RequestError> {
-        let (steps, buffer, levels) = (&self.steps[steps], self.buffer, self.levels);
+        let steps = &self.steps[steps];
+        let buffer = self.buffer;
+        let levels = self.levels;
         let read = |place: usize| {
             let action = match steps[place].verb {
                 Verb::Summary => Action::Summary,

@@ -7,30 +7,10 @@ use tokio::time::Instant;
 
 use super::item::{Item, Mode};
 use super::{Batch, Expected, Purpose, State};
-use crate::coordinator::order::ObservedRead;
+use crate::coordinator::slot::ObservedRead;
 use quorate_core::wire::{FrameError, OPERATIONS_MAX, call, pack_hashes};
 use quorate_net::{LARGE_BYTES, Response};
 use quorate_protocol::snapshot::{Age, Moment, Observation};
-
-/// The ages that homes have reported for one read.
-#[derive(Debug, Default)]
-pub(super) struct ReadAges {
-    /// A bit for each replica whose last reply has an age.
-    reported: u64,
-    /// None of those replies shows a state that became visible later.
-    quiet_since: Duration,
-}
-
-impl ReadAges {
-    pub(super) const fn on_reply(&mut self, replica: usize) {
-        self.reported &= !bit(replica);
-    }
-
-    fn on_age(&mut self, replica: usize, age: Age, now: Duration) {
-        self.reported |= bit(replica);
-        self.quiet_since = self.quiet_since.max(now.saturating_sub(age.at_least()));
-    }
-}
 
 impl Batch {
     /// Adds a request for ages to the frames of the reads that have just started, and looks up those of this node's own answers.
@@ -117,9 +97,9 @@ impl Batch {
             read.latest = Observation::UNORDERED;
         } else if let Some(Ok(held)) = op.outcome() {
             read.on_found(*held);
-            let mut replied = (0..op.replicas()).filter(|replica| op.has_replied(*replica));
-            if !op.has_disagreed() && replied.all(|replica| ages.reported & bit(replica) != 0) {
-                read.latest.from = Moment::after(ages.quiet_since);
+            let replied = (0..op.replicas()).filter(|replica| op.has_replied(*replica));
+            if let Some(since) = ages.quiet_since(replied).filter(|_| !op.has_disagreed()) {
+                read.latest.from = Moment::after(since);
             }
         }
     }
@@ -127,11 +107,6 @@ impl Batch {
     fn since_start(&self, now: Instant) -> Duration {
         self.shared.moments.since_start(now)
     }
-}
-
-/// 0 for a replica beyond the bits, which then never counts as reported.
-const fn bit(replica: usize) -> u64 {
-    1_u64.unbounded_shl(replica as u32)
 }
 
 /// The first wire version whose homes report ages.

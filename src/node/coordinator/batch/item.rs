@@ -4,7 +4,6 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::ages::ReadAges;
 use super::nearest::Distances;
 use crate::clock::trust::JUMP_MS;
 use crate::context::NodeContext;
@@ -20,6 +19,7 @@ use quorate_core::model::{
 };
 use quorate_core::ring::{Member, MemberState, View};
 use quorate_core::wire::Refusal;
+use quorate_protocol::snapshot::ReadAges;
 use quorate_protocol::{
     FirstTry, JointVoters, NearestHomes, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn,
     StandIns, Voters, Want, WriteOp, WritePlan, replica_count,

@@ -7,8 +7,7 @@ mod waves;
 
 use std::collections::BTreeSet;
 
-pub use self::reads::CommandPart;
-pub(super) use self::reads::{Moments, ObservedRead, apart_from_writes, repeat};
+pub(super) use self::reads::{Moments, apart_from_writes, repeat};
 use self::waves::is_full_barrier;
 pub(super) use self::waves::{Reread, Schedule};
 use super::request::{Action, Barrier, Request};

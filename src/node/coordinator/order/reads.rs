@@ -8,40 +8,11 @@ use tokio::time::Instant;
 use super::waves::is_full_barrier;
 use crate::context::NodeContext;
 use crate::coordinator::Coordinator;
-use crate::coordinator::request::{Outcome, Request};
-use crate::coordinator::slot::{Deferred, Next, Slot};
-use quorate_core::model::{Flushes, Level, Millis, Summary, lock};
+use crate::coordinator::request::{CommandPart, Outcome, Request};
+use crate::coordinator::slot::{Deferred, Next, ObservedRead, Slot};
+use quorate_core::model::{Flushes, Level, lock};
 use quorate_protocol::Combination;
-use quorate_protocol::snapshot::{Fingerprint, Moment, Observation, ReadOrder};
-
-/// Which part of its command a request is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum CommandPart {
-    /// The command has no other request, or is no read.
-    #[default]
-    Only,
-    /// The first read of a command on several keys.
-    First,
-    /// A further read of such a command.
-    Later,
-}
-
-/// What a read that has to keep an order has found out about its time.
-#[derive(Debug)]
-pub(in crate::coordinator) struct ObservedRead {
-    pub(in crate::coordinator) latest: Observation,
-    /// That of the last try, if the read is repeated.
-    earlier: Observation,
-    /// When the value that it has found expires.
-    pub(in crate::coordinator) expires_at: Option<Millis>,
-}
-
-impl ObservedRead {
-    pub(in crate::coordinator) fn on_found(&mut self, held: Option<Summary>) {
-        self.latest.state = Some(Fingerprint::of(held));
-        self.expires_at = held.and_then(|held| held.expires_at);
-    }
-}
+use quorate_protocol::snapshot::{Moment, Observation, ReadOrder};
 
 /// The source of this node's [moments](Moment).
 #[derive(Debug)]
@@ -174,8 +145,8 @@ pub(in crate::coordinator) fn apart_from_writes(slots: &[&mut Slot]) -> usize {
             && (has_begun || write.hash == read.hash || is_full_barrier(&write.request))
     };
     let collides = |place: &usize| {
-        let (earlier, slot) = (&slots[..*place], &slots[*place]);
-        earlier
+        let slot = &slots[*place];
+        slots[..*place]
             .iter()
             .any(|other| may_change(slot, other) || may_change(other, slot))
     };
