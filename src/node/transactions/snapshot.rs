@@ -62,7 +62,9 @@ impl Transactions {
         until: Instant,
     ) -> Result<Option<Reply>, UpdateError> {
         let turn = LargeTurn::new();
-        for _ in 0..SNAPSHOTS_MAX {
+        let clock = &self.0.node.env.clock;
+        let end = clock.monotonic() + self.0.node.timeout;
+        for tries in 1..=SNAPSHOTS_MAX {
             match self.snapshot(work, reader, until, &turn).await {
                 Ok(reply) => return Ok(Some(reply)),
                 Err(RetryReason::TooLarge(result)) => return result.map(Some),
@@ -78,6 +80,12 @@ impl Transactions {
                 ) => {}
             }
             self.0.stats.repeated.fetch_add(1, Ordering::Relaxed);
+            // The more keys there are, the longer their locks would hold up writers.
+            let more = work.keys.len() / (2 * KEYS_AT_ONCE);
+            if tries >= SNAPSHOTS_MIN + more || (tries >= SNAPSHOTS_MIN && clock.monotonic() >= end)
+            {
+                break;
+            }
         }
         Ok(None)
     }
@@ -263,5 +271,6 @@ pub(super) fn bytes_wanted(need: Need) -> u32 {
     }
 }
 
-/// So often a transaction that only reads is tried without locks.
-const SNAPSHOTS_MAX: u32 = 2;
+/// So often a transaction that only reads is tried without locks: at least, and at most.
+const SNAPSHOTS_MIN: usize = 2;
+const SNAPSHOTS_MAX: usize = 12;
