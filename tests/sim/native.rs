@@ -9,7 +9,7 @@ use quorate::env::{Clock, Env, MemoryDisk, SeededRng, Tasks};
 use quorate::model::{Database, Millis, NodeTag, lock};
 use quorate::net::{CallError, DialError, Dialler, Lane, Operations, ReplySink, Transport};
 use quorate::wire::{FrameReader, Operation};
-use quorate::{Client, Error};
+use quorate::{Client, Error, Value};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Plan, now};
@@ -159,6 +159,22 @@ fn homes_that_a_client_cannot_reach_are_asked_through_another_node() {
         }
         assert!(lock(&sent.frames).iter().all(|to| *to == cluster.tag(0)));
         assert_eq!(cluster.hints_handled(), (0, 0));
+    });
+}
+
+#[test]
+fn a_command_reads_many_keys() {
+    run_seed(0, async {
+        let cluster = start(0, 5, plain_plan()).await;
+        let (client, _) = connect(&cluster, 1, 0).await;
+        let mut union = vec!["SUNION".to_owned()];
+        for number in 0..40 {
+            let key = format!("k{number}");
+            client.command(&["SADD", &key, &key]).await.unwrap();
+            union.push(key);
+            let members = client.command(&union).await;
+            std::assert_matches!(members, Ok(Value::List(all)) if all.len() == number + 1);
+        }
     });
 }
 

@@ -5,8 +5,9 @@ use futures_util::future::BoxFuture;
 
 use super::work::Work;
 use crate::consensus::UpdateError;
+use crate::context::NodeContext;
 use quorate_command::Reply;
-use quorate_core::model::{Quorum, lock};
+use quorate_core::model::lock;
 use quorate_protocol::snapshot::{Observation, Snapshot};
 
 /// Reads keys at level `quorum`. That is built on transactions, so they know only this.
@@ -39,9 +40,11 @@ impl<'a> PlainReads<'a> {
     }
 
     /// Whether a transaction reads its keys in this way. One with a few keys does not: a large value among them would cost it a
-    /// round trip. `WATCH` and the caches of clients need versions.
-    pub(super) fn suit(work: &Work, quorum: Quorum) -> bool {
+    /// round trip. `WATCH` and the caches of clients need versions. Homes tell a native client no ages.
+    pub(super) fn suit(work: &Work, node: &NodeContext) -> bool {
+        let quorum = node.quorum;
         work.keys.len() > FEW_KEYS
+            && node.service.is_some()
             && quorum.r().min(quorum.w()) >= quorum.majority_of_n()
             && work.watched.is_empty()
             && !lock(&work.notes).host.wants_reads()

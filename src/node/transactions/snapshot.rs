@@ -149,7 +149,7 @@ impl Transactions {
             .iter()
             .filter(|(key, _)| found.states.of(key).is_none());
         let unread = Vec::from_iter(unread.map(|(key, need)| (key.clone(), *need)));
-        let is_plain = PlainReads::suit(work, self.0.node.quorum);
+        let is_plain = PlainReads::suit(work, &self.0.node);
         for round in unread.chunks(if is_plain {
             2 * KEYS_AT_ONCE
         } else {
