@@ -86,6 +86,12 @@ impl<T: TimePoint> Contacts<T> {
         peer.silent_since = None;
         peer.unreachable = None;
         peer.last_answer = Some((now, took));
+        peer.last_reply = Some((now, took));
+    }
+
+    /// A peer replied after this time, which says nothing about its latency: the call had large values, or much work.
+    pub fn on_slow_answer(&self, peer: NodeTag, took: Duration, now: T) {
+        self.peers().entry(peer).or_default().last_reply = Some((now, took));
     }
 
     /// The ring has changed, or what gossip says about its members.
@@ -126,10 +132,11 @@ impl<T: TimePoint> Contacts<T> {
     }
 
     /// The peers that are still answering what was sent before this time. They are busy, and will get to later requests.
-    pub fn working_off(&self, before: T, now: T) -> SmallVec<NodeTag, 2> {
+    /// A `pause` between their replies is allowed, or longer if they are usually slow.
+    pub fn working_off(&self, before: T, pause: Duration, now: T) -> SmallVec<NodeTag, 2> {
         let is_busy = |peer: &Peer<T>| {
-            peer.last_answer.is_some_and(|(at, took)| {
-                at < before + took && now - at <= late_after(peer.latency.p95())
+            peer.last_reply.is_some_and(|(at, took)| {
+                at < before + took && now - at <= pause.max(late_after(peer.latency.p95()))
             })
         };
         let peers = self.peers();
@@ -318,8 +325,10 @@ struct Peer<T> {
     last_sent: Option<T>,
     /// Like `silent_since`, but it begins again after a time without requests.
     watched_since: Option<T>,
-    /// When the peer last replied, and how long that took.
+    /// When the peer last replied to a call that shows its latency, and how long that took.
     last_answer: Option<(T, Duration)>,
+    /// The same for any call on keys.
+    last_reply: Option<(T, Duration)>,
     /// When the peer last replied after a pause.
     resumed_at: Option<T>,
     unreachable: Option<Unreachable<T>>,
@@ -342,6 +351,7 @@ impl<T> Default for Peer<T> {
             last_sent: None,
             watched_since: None,
             last_answer: None,
+            last_reply: None,
             resumed_at: None,
             unreachable: None,
             votes_from: None,
@@ -433,6 +443,21 @@ mod tests {
         }
         let p95 = estimate.p95().as_secs_f64() * 1e3;
         assert!((85.0..=102.0).contains(&p95), "{p95} ms");
+    }
+
+    #[test]
+    fn a_peer_that_answers_only_large_calls_is_busy() {
+        let contacts = Contacts::default();
+        let ms = Duration::from_millis(1);
+        contacts.on_answer(NodeTag(1), 2 * ms, START);
+        contacts.on_slow_answer(NodeTag(1), 400 * ms, START + 300 * ms);
+        let is_busy = |pause, now| {
+            !contacts
+                .working_off(START, pause * ms, START + now * ms)
+                .is_empty()
+        };
+        assert!(is_busy(0, 320) && !is_busy(0, 330));
+        assert!(is_busy(200, 500) && !is_busy(200, 501));
     }
 
     #[test]

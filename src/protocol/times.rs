@@ -20,6 +20,12 @@ pub fn absent_after(timeout: Duration) -> Duration {
     timeout / 4
 }
 
+/// The longest pause between the replies of a busy home that does not make it time out. One that dies just after a write
+/// was sent still times out at [`absent_after`].
+pub fn busy_pause(timeout: Duration) -> Duration {
+    timeout / 5
+}
+
 /// How long a proposer with this 95th percentile may leave a probe unanswered while it updates a large value.
 pub fn probe_patience(p95: Duration, timeout: Duration) -> Duration {
     late_after(p95).max(timeout / 10)

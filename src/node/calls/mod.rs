@@ -224,9 +224,11 @@ impl CallObserver {
             node.on_call_end(call, reply, now.monotonic);
         }
         let Ok(response) = reply else { return };
+        let took = now.monotonic.saturating_duration_since(self.sent);
         if let Some(contacts) = self.timed {
-            let took = now.monotonic.saturating_duration_since(self.sent);
             contacts.on_answer(self.to, took, now.monotonic);
+        } else if let Some(node) = &self.on_keys {
+            node.contacts.on_slow_answer(self.to, took, now.monotonic);
         }
         if let Some(node) = self.on_keys {
             let marks = response.leases.and_then(LeaseMarks::decode);

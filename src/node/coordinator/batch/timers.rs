@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::item::Item;
 use super::{Batch, Op, State, count};
-use quorate_protocol::times::{absent_after, late_after};
+use quorate_protocol::times::{absent_after, busy_pause, late_after};
 
 impl Batch {
     /// Runs the timer of the batch until every item has an outcome.
@@ -44,7 +44,9 @@ impl Batch {
             let now = self.shared.node.env.clock.now();
             // An answer to a later request does not show that bulk data was lost.
             let before = if self.is_bulk { now.monotonic } else { begun };
-            let busy = self.shared.node.contacts.working_off(before, now.monotonic);
+            let node = &self.shared.node;
+            let gap = busy_pause(node.timeout) * u32::from(patience.is_zero());
+            let busy = node.contacts.working_off(before, gap, now.monotonic);
             self.with_state(now, deadline, |batch, state| {
                 (0..state.items.len())
                     .for_each(|item| batch.on_late(state, item, patience.is_zero(), &busy));
