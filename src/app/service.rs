@@ -713,6 +713,8 @@ async fn measure_memory(status: NodeStatus) {
     // The memory besides records before it last grew, and how often it was trimmed since.
     let mut calm = u64::MAX;
     let mut trims = 0;
+    // The most bytes of records since the last trim began.
+    let mut untrimmed = 0;
     loop {
         let idle_max = until_tick(&*status.env.clock, IDLE_INTERVAL);
         let input = if is_close {
@@ -739,11 +741,8 @@ async fn measure_memory(status: NodeStatus) {
         // Scripts, copies and evictions go on without input.
         is_steady = resident.abs_diff(std::mem::replace(&mut last, resident)) < STEADY_BYTES_MAX;
         let records = store.bytes();
-        status.replica.measure_values();
-        limit.on_measured(resident, records);
-        status.replica.check_fullness();
-        status.store.follow_hits(limit, status.env.clock.wall());
-        let others = limit.used(0);
+        untrimmed = untrimmed.max(records);
+        let others = resident.saturating_sub(records);
         after_trim = others.min(after_trim);
         let bytes = limit.bytes().unwrap_or(u64::MAX);
         let freed_min = (bytes / 64).min(FREED_BYTES_MIN);
@@ -753,11 +752,18 @@ async fn measure_memory(status: NodeStatus) {
         }
         let is_swollen = is_steady && resident > bytes / 2 && others - calm >= bytes / 16;
         trims += u32::from(is_swollen);
-        if is_swollen || (resident > bytes / 10 * 9 && others - after_trim >= freed_min) {
+        let is_due = is_swollen || (resident > bytes / 10 * 9 && others - after_trim >= freed_min);
+        status.replica.measure_values();
+        limit.on_measured_before_trim(resident, records, if is_due { untrimmed } else { 0 });
+        status.replica.check_fullness();
+        status.store.follow_hits(limit, status.env.clock.wall());
+        if is_due {
+            untrimmed = store.bytes();
             // If there is no thread for it, the next round tries again.
             let _ended = status.env.tasks.offload(trim_memory).await;
             let resident = resident_bytes().unwrap_or(resident);
-            limit.on_measured(resident, store.bytes());
+            // It may have missed what was evicted meanwhile.
+            limit.on_measured_before_trim(resident, store.bytes(), untrimmed);
             after_trim = limit.used(0);
         }
     }

@@ -302,6 +302,17 @@ impl MemoryLimit {
             .store(kept.max(self.full_at()), Ordering::Relaxed);
     }
 
+    /// Like [`Self::on_measured`], if what the records have freed since they had `untrimmed` bytes is about to be returned to the
+    /// system. That does not count as used, or each eviction would cause the next. Half of the spare memory is staked on it.
+    pub fn on_measured_before_trim(&self, resident: u64, records: u64, untrimmed: u64) {
+        let freed = untrimmed
+            .saturating_sub(records)
+            .min(resident.saturating_sub(self.used(records)))
+            .min(self.bytes.load(Ordering::Relaxed) / SPARE_PART / 2);
+        self.on_measured(resident - freed, records);
+        self.resident.store(resident, Ordering::Relaxed);
+    }
+
     /// The limit, if the process was above it when it was last measured.
     #[must_use]
     pub(crate) fn exceeded(&self) -> Option<u64> {
@@ -685,5 +696,19 @@ mod tests {
         limit.set(None);
         assert!(limit.has_room(u64::MAX) && !limit.is_to_evict(u64::MAX / 2));
         assert_eq!(limit.bytes(), None);
+    }
+
+    #[test]
+    fn what_an_eviction_has_freed_causes_no_second_one() {
+        let limit = MemoryLimit::new(Some(6_400));
+        limit.on_measured(6_010, 5_000);
+        assert!(limit.is_to_evict(5_000));
+        limit.on_measured_before_trim(6_010, 4_900, 5_000);
+        assert!(!limit.is_to_evict(4_900));
+        // Other growth counts, and so does what a trim has not returned.
+        limit.on_measured_before_trim(6_150, 4_900, 5_000);
+        assert!(limit.is_to_evict(4_900));
+        limit.on_measured_before_trim(6_010, 4_900, 4_900);
+        assert!(limit.is_to_evict(4_900));
     }
 }
