@@ -58,8 +58,8 @@ pub(super) struct ObservedRead {
 }
 
 impl ObservedRead {
-    pub(super) fn on_found(&mut self, held: Option<Summary>) {
-        self.latest.state = Some(Fingerprint::of(held));
+    pub(super) fn on_found(&mut self, held: Option<Summary>, has_expired: bool) {
+        self.latest.state = Some(Fingerprint::of(held, has_expired));
         self.expires_at = held.and_then(|held| held.expires_at);
     }
 }

@@ -42,10 +42,10 @@ impl Moment {
 pub struct Fingerprint(NonZeroU64);
 
 impl Fingerprint {
-    /// The fingerprint of a record, or of a key that has none.
+    /// The fingerprint of a record, or of a key that has none. It changes when the record expires.
     #[must_use]
-    pub fn of(held: Option<Summary>) -> Self {
-        let stamp = held.map(|held| held.stamp);
+    pub fn of(held: Option<Summary>, has_expired: bool) -> Self {
+        let stamp = held.map(|held| (held.stamp, has_expired));
         Self(NonZeroU64::MIN | BuildHasherDefault::<DefaultHasher>::new().hash_one(stamp))
     }
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::item::{Item, Mode};
 use super::{Batch, Expected, Purpose, State};
 use crate::coordinator::slot::ObservedRead;
+use quorate_core::model::Millis;
 use quorate_core::wire::{FrameError, OPERATIONS_MAX, call, pack_hashes};
 use quorate_net::{LARGE_BYTES, Response};
 use quorate_protocol::snapshot::{Age, Moment, Observation};
@@ -88,17 +89,23 @@ impl Batch {
         Ok(())
     }
 
-    /// Notes what a read that has succeeded shows about its time.
-    pub(super) fn observe_read(&self, item: &Item, read: &mut ObservedRead) {
+    /// Notes what a read that has succeeded shows about its time. Its expiry was judged at `now`.
+    pub(super) fn observe_read(&self, item: &Item, read: &mut ObservedRead, now: Millis) {
         let Some((op, ages)) = item.read().zip(item.ages.as_ref()) else {
             return;
         };
         if self.mode == Mode::Unordered || op.was_sloppy() {
             read.latest = Observation::UNORDERED;
         } else if let Some(Ok(held)) = op.outcome() {
-            read.on_found(*held);
+            let ended = held
+                .and_then(|held| held.expires_at)
+                .filter(|at| *at <= now);
+            read.on_found(*held, ended.is_some());
+            // An expiry changes the key, although no home does anything.
+            let is_quiet = !op.has_disagreed()
+                && ended.is_none_or(|at| at.saturating_add(2 * self.timeout) < now);
             let replied = (0..op.replicas()).filter(|replica| op.has_replied(*replica));
-            if let Some(since) = ages.quiet_since(replied).filter(|_| !op.has_disagreed()) {
+            if let Some(since) = ages.quiet_since(replied).filter(|_| is_quiet) {
                 read.latest.from = Moment::after(since);
             }
         }

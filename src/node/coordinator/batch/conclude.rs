@@ -56,7 +56,7 @@ impl Batch {
             } else {
                 slot.fill(outcome);
                 if let Some(read) = &mut slot.observed {
-                    self.observe_read(item, read);
+                    self.observe_read(item, read, now);
                 }
                 slot.written = self.leasable_write(item).map(|(stamp, _)| stamp.value);
                 // No recall can concern a state that a home serves by itself.

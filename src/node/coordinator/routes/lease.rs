@@ -95,7 +95,7 @@ pub(in crate::coordinator) fn look_again(
             || coordinator
                 .local_reads()
                 .and_then(again)
-                .map(|cached| Fingerprint::of(cached.held))
+                .map(|cached| Fingerprint::of(cached.held, false))
                 == read.state
         {
             read.from = moment;
@@ -178,7 +178,8 @@ fn answer(
                 cached.count();
                 hits += 1;
                 if let Some(read) = &mut slot.observed {
-                    read.on_found(cached.held);
+                    // No copy is used shortly before its end.
+                    read.on_found(cached.held, false);
                 }
                 slot.outcome = Some(outcome);
                 next = Next::Done;
