@@ -249,11 +249,13 @@ impl Store {
     }
 
     /// The record of a key, unless it was flushed. Eviction counts the call as a use: a read makes one such call, and so
-    /// does each round of an update.
+    /// does each round of an update. A transaction counts when it locks the key, and not again.
     #[inline(always)]
     fn use_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
         let (slot, found) = group.find(key)?;
-        slot.add_use();
+        if found.kind() != Kind::Locked {
+            slot.add_use();
+        }
         // Usually nothing was flushed, and the stamp need not be read.
         let flush = self.flushes.of(key.bytes);
         flush
@@ -527,11 +529,13 @@ impl Store {
             is_merged,
             ..
         } = arriving;
-        slot.add_use();
         let place = slot.place();
         let packed = slab.get(place);
         let prior = self.prior(packed, now);
         let held = packed.record();
+        if held.kind != Kind::Locked {
+            slot.add_use();
+        }
         if held.stamp() > record.stamp() && !is_merged {
             self.cover(key, record, slab, digests, slot);
             return Err(Applied::Superseded { by: prior });
