@@ -1,5 +1,6 @@
 //! What the clients do, and what they compare.
 
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{Scope, ScopedJoinHandle};
@@ -23,6 +24,8 @@ pub(super) struct Work {
     done: AtomicU64,
     counters: [Counter; COUNTERS],
     failures: Mutex<Vec<String>>,
+    /// The `SET`s that have met another write while a home was silent, and when they ran.
+    raced: Mutex<Vec<(Range<Instant>, String)>>,
 }
 
 #[derive(Default)]
@@ -59,6 +62,7 @@ impl Work {
             done: AtomicU64::new(0),
             counters: Default::default(),
             failures: Mutex::default(),
+            raced: Mutex::default(),
         }
     }
 
@@ -90,8 +94,14 @@ impl Work {
         self.stop.load(Ordering::Relaxed)
     }
 
-    pub(super) fn failures(&self) -> Vec<String> {
-        self.failures.lock().unwrap().clone()
+    /// All failures but the one that cannot be avoided: that of a `SET` which meets another just as a node is killed.
+    pub(super) fn failures(&self, kills: &[Instant]) -> Vec<String> {
+        let mut all = self.failures.lock().unwrap().clone();
+        for (ran, failure) in self.raced.lock().unwrap().iter() {
+            let is_at = |kill: &Instant| *kill < ran.end && ran.start < *kill + NOTICED_WITHIN;
+            all.extend((!kills.iter().any(is_at)).then(|| failure.clone()));
+        }
+        all
     }
 
     /// Stops the clients, also on a panic.
@@ -149,12 +159,21 @@ impl Work {
     /// Reports failures, and what took long.
     fn command(&self, connection: &mut Client, command: &str) -> Result<Option<String>, String> {
         let from = self.elapsed();
+        let begun = self.begun + from;
         let done = connection.command(command);
         let took = (self.elapsed() - from).as_secs_f64();
         let short: String = command.chars().take(40).collect();
         let (from, addr) = (from.as_secs_f64(), &connection.addr);
         let what = format!("{from:.3} s, after {took:.3} s at {addr}: {short}");
         match &done {
+            Err(error) if error.starts_with("UNCERTAIN the write has met another one") => {
+                println!("{what}: {error}");
+                let ran = begun..SystemClock.monotonic();
+                self.raced
+                    .lock()
+                    .unwrap()
+                    .push((ran, format!("{what}: {error}")));
+            }
             Err(error) => self.fail(format!("{what}: {error}")),
             Ok(_) if took >= SLOW => println!("{what}"),
             Ok(_) => {}
@@ -292,3 +311,5 @@ const COUNTERS: usize = 4;
 const SATURATED_FOR: Duration = Duration::from_secs(5);
 /// In seconds.
 const SLOW: f64 = 0.1;
+/// From then on, a dead home is known to be late, and is not asked to vote.
+const NOTICED_WITHIN: Duration = Duration::from_millis(500);

@@ -17,6 +17,7 @@ use quorate::front::admin::{AdminReply, AdminRequest};
 use support::changes::{Change, MEMBERS_MAX, Script};
 use support::checker::check_linearizable;
 use support::{Cluster, OTHER, PATIENCE, PREVIOUS, eventually, json};
+use tokio::time::Instant;
 
 use self::clients::Work;
 use self::report::{Report, Step};
@@ -61,6 +62,8 @@ struct Ring {
     script: Script,
     /// The requests per second, by the number of nodes that run. Empty: the rate does not depend on it.
     rates: BTreeMap<usize, u64>,
+    /// When nodes were killed.
+    kills: Vec<Instant>,
 }
 
 impl Ring {
@@ -75,6 +78,7 @@ impl Ring {
             request: Vec::new(),
             script: Script::default(),
             rates: BTreeMap::new(),
+            kills: Vec::new(),
         };
         ring.settle();
         ring
@@ -193,7 +197,7 @@ impl Ring {
                 self.members.push(self.cluster.nodes.len() - 1);
             }
             Change::Remove => {
-                self.cluster.kill(leaving);
+                self.kill(leaving);
                 let is_down = |seen_by: usize| {
                     let mut nodes = self.status(seen_by).into_iter().flat_map(|ring| ring.nodes);
                     nodes.any(|node| node.id == name && !node.reachable)
@@ -206,7 +210,7 @@ impl Ring {
                 self.ask(&["ring", "remove", &name, "--no-wait"]);
             }
             Change::Empty => {
-                self.cluster.kill(leaving);
+                self.kill(leaving);
                 self.cluster.empty(leaving);
                 self.cluster.restart(leaving);
             }
@@ -254,12 +258,17 @@ impl Ring {
         }
     }
 
+    fn kill(&mut self, node: usize) {
+        self.kills.push(SystemClock.monotonic());
+        self.cluster.kill(node);
+    }
+
     /// Kills a node at a random moment. It is restarted, except the one that is leaving: it would join again.
     fn disturb(&mut self, leaving: Option<usize>) {
         self.pause(DISTURBED_AFTER);
         let killed = self.any(&self.members);
         println!("  node-{killed} is killed");
-        self.cluster.kill(killed);
+        self.kill(killed);
         if killed == self.asker
             && let Some(leaving) = leaving
         {
@@ -429,7 +438,7 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
     }
     work.check_counters(&addresses[0]);
     work.history.check("linearizable", check_linearizable);
-    let failures = work.failures();
+    let failures = work.failures(&ring.kills);
     assert!(
         failures.is_empty(),
         "{} failed: {failures:#?}",
