@@ -156,6 +156,27 @@ impl Host {
         }
     }
 
+    /// Whether a command of this run may have changed a key.
+    #[must_use]
+    pub const fn has_written(&self) -> bool {
+        self.run.has_written
+    }
+
+    /// The answer to a query. If it is not known yet, the run is incomplete.
+    pub(super) fn ask(&mut self, query: RingQuery, limit: &super::Limit) -> Reply {
+        if let Some(answer) = self.answers.get(&query) {
+            return answer.clone();
+        }
+        let bytes: usize = self.answers.values().map(Reply::memory).sum();
+        if self.answers.len() >= QUERIES_MAX || bytes > BYTES_MAX {
+            return limit.exceed(format!(
+                "ERR a script can make at most {QUERIES_MAX} different PUBSUB and DBSIZE calls, with {BYTES_MAX} bytes of replies"
+            ));
+        }
+        self.run.query = Some(query);
+        Reply::Nil
+    }
+
     pub(super) const fn on_write(&mut self) {
         self.run.has_written = true;
     }
@@ -163,11 +184,6 @@ impl Host {
 
 #[cfg(feature = "scripts")]
 impl Host {
-    /// Whether a command of this run may have changed a key.
-    pub(super) const fn has_written(&self) -> bool {
-        self.run.has_written
-    }
-
     /// Notes a read of a script. Only keys of the transaction count: any other one causes another run.
     pub(super) fn on_read(&mut self, command: &super::DataCommand<'_>, states: &super::States) {
         for key in command.keys().take_while(|_| self.wants_reads) {
@@ -220,27 +236,11 @@ impl Host {
             .extend(count.is_none().then_some(channel));
         Reply::integer(count.unwrap_or(1))
     }
-
-    /// The answer to a query. If it is not known yet, the run is incomplete.
-    pub(super) fn ask(&mut self, query: RingQuery, limit: &super::Limit) -> Reply {
-        if let Some(answer) = self.answers.get(&query) {
-            return answer.clone();
-        }
-        let bytes: usize = self.answers.values().map(Reply::memory).sum();
-        if self.answers.len() >= QUERIES_MAX || bytes > BYTES_MAX {
-            return limit.exceed(format!(
-                "ERR a script can make at most {QUERIES_MAX} different PUBSUB and DBSIZE calls, with {BYTES_MAX} bytes of replies"
-            ));
-        }
-        self.run.query = Some(query);
-        Reply::Nil
-    }
 }
 
 /// The limit for the keys of events, and for answers.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Each query costs a run.
-#[cfg(feature = "scripts")]
 const QUERIES_MAX: usize = 256;
 /// The maximum number of clock readings that are replayed in later runs.
 #[cfg(feature = "scripts")]

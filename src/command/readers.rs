@@ -12,6 +12,12 @@ impl Script {
             let name = name.split(|byte| matches!(byte, b'"' | b'\'')).next();
             matches!(rest, [b'"' | b'\'', ..])
                 && name.and_then(CommandKind::of).is_some_and(|kind| {
+                    if kind == CommandKind::Sort {
+                        return self
+                            .source
+                            .windows(STORE.len())
+                            .any(|word| word.eq_ignore_ascii_case(STORE));
+                    }
                     kind.is_write() || matches!(kind, CommandKind::Publish | CommandKind::SPublish)
                 })
         };
@@ -29,6 +35,8 @@ impl MultiKeyCommand {
 
 /// Also the end of `pcall(`, and of the short names that libraries give these.
 const CALL: &[u8] = b"call(";
+/// Without this option, `SORT` only reads.
+const STORE: &[u8] = b"store";
 
 #[cfg(test)]
 mod tests {
@@ -41,6 +49,8 @@ mod tests {
             ("return redis.call('GET', KEYS[1]) .. 'set'", true),
             ("return redis.call(ARGV[1], KEYS[1])", true),
             ("redis.call(", true),
+            ("return redis.call('SORT', 'ids', 'BY', '*->n')", true),
+            ("return redis.call('SORT', 'ids', 'Store', 'd')", false),
             ("redis.call('get', 'a') redis.pcall( \"hSet\", 'a')", false),
             ("rcall('PUBLISH', 'a', 'b')", false),
         ] {

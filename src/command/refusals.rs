@@ -73,8 +73,8 @@ impl Reply {
 
     /// Whether this error of a transaction is about its size or duration, so that each of its commands may still fit.
     #[must_use]
-    pub fn asks_for_parts(&self) -> bool {
-        let beginnings = [TOO_MUCH, TOO_LONG, TOOK_LONG];
+    pub fn is_about_all(&self) -> bool {
+        let beginnings = [TOO_MUCH, TOOK_LONG];
         matches!(self, Self::Error(text) if beginnings.iter().any(|begin| text.starts_with(begin)))
     }
 
@@ -102,6 +102,4 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 pub const UNSAVED: &str = "MISCONF most home nodes of the key cannot save it to disk, so they take no more data: see their logs, and free or mend their data directories";
 /// How the error of a transaction begins that has run out of time.
 pub const TOOK_LONG: &str = "ERR the transaction took longer than";
-/// For 0.4.0; goes in 0.6.0.
-const TOO_LONG: &str = "ERR the replies of the transaction are too large; nothing was changed";
 const TOO_MUCH: &str = "TOOBIG the transaction";

@@ -1,4 +1,4 @@
-//! Reads of several keys beside writers: those of a pipeline keep their order, and those of one command show one moment.
+//! Commands on several keys beside writers: the reads of a pipeline keep their order, and each command and `MULTI` is whole.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -31,7 +31,70 @@ fn reads_keep_their_order_with_long_values_and_in_all_rings() {
     }
 }
 
-/// Each round raises all `t` keys in a transaction, and then the `s` keys one after the other. Values begin with `padding` zeros.
+#[test]
+fn concurrent_writes_of_several_keys_do_not_mix() {
+    for (seed, members) in [(2, 3), (3, 5)] {
+        with_ring(seed, members, &[], async move |ring| {
+            ring.cluster().network.lock().weather.jitter_ms = 12;
+            let write = async |node: usize| {
+                for round in 0..6 {
+                    let pairs = repeated(&format!("m# {node}{round}"), 0..KEYS, " ");
+                    ring.must(node, &format!("MSET {pairs}")).await;
+                    let keys = repeated("m#", 0..KEYS, " ");
+                    let found = ring.exchange(node, &format!("MGET {keys}")).await.unwrap();
+                    let found = Vec::from_iter(found[0].split(' '));
+                    assert_eq!(found, [found[0]; KEYS], "n{node}");
+                }
+            };
+            join_all((0..ring.spare).map(write)).await;
+        });
+    }
+}
+
+#[test]
+fn commands_on_all_keys_take_their_place_in_a_transaction() {
+    with_ring(4, 5, &[], async move |ring| {
+        ring.cluster().network.lock().weather.jitter_ms = 12;
+        ring.must(0, "SET rates 0").await;
+        let is_over = Cell::new(false);
+        let writer = async {
+            for node in 0..ring.spare {
+                let commands = format!(
+                    "SET old 1;MULTI;DBSIZE;FLUSHDB;SET half 1;KEYS *;SCAN 0;RANDOMKEY;DBSIZE;DEL half;SET rates {node};DBSIZE;EXEC"
+                );
+                let replies = ring.exchange(node, &commands).await.unwrap();
+                assert_eq!(replies.last().unwrap(), "2 OK OK half 0 half half 1 1 OK 1");
+            }
+            is_over.set(true);
+        };
+        let readers = (0..ring.spare).map(async |node| {
+            while !is_over.get() {
+                let found = ring.exchange(node, "EXISTS rates;EXISTS half").await;
+                assert_eq!(found.unwrap(), ["1", "0"], "n{node}");
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
+        tokio::join!(biased; Box::pin(writer), join_all(readers));
+    });
+}
+
+#[test]
+fn a_transaction_with_several_mergeable_keys_is_refused_whole() {
+    with_ring(6, 3, &[], async move |ring| {
+        for (commands, reply) in [
+            ("INCR counter:a;INCR counter:b", "WRONGTYPE"),
+            ("INCR counter:a;SET plain 1", "WRONGTYPE"),
+            ("INCR counter:a;EXPIRE counter:a 100", "1 1"),
+            ("GET counter:a;GET counter:b", "1 nil"),
+        ] {
+            let replies = ring.exchange(0, &format!("MULTI;{commands};EXEC")).await;
+            let found = replies.unwrap().pop().unwrap();
+            assert!(found.contains(reply), "{commands}: {found}");
+        }
+    });
+}
+
+/// Each round raises all `t` keys together, and then the `s` keys one after the other. Values begin with `padding` zeros.
 fn race(seed: u64, members: u8, padding: usize, rounds: u64) {
     with_ring(seed, members, &[], async move |ring| {
         ring.cluster().network.lock().weather.jitter_ms = 12;
@@ -42,7 +105,12 @@ fn race(seed: u64, members: u8, padding: usize, rounds: u64) {
                 let value = format!("{}{round}", "0".repeat(padding));
                 let sets = repeated(&format!("SET t# {value}"), 0..KEYS, ";");
                 let flips = ["DEL e0 e1 e2", "MSET e0 1 e1 1 e2 1"][round as usize % 2];
-                ring.must(node, &format!("MULTI;{sets};{flips};EXEC")).await;
+                let pairs = repeated(&format!("t# {value}"), 0..KEYS, " ");
+                let writes = match round % 4 {
+                    0 | 1 => format!("MULTI;{sets};{flips};EXEC"),
+                    _ => format!("MSET {pairs};{flips}"),
+                };
+                ring.must(node, &writes).await;
                 for key in 0..KEYS {
                     ring.must(
                         node,

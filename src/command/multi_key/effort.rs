@@ -29,6 +29,7 @@ impl MultiKeyCommand {
             }),
             JointWork::Searching(search) => self.reads_quickly(&search.clone().into(), states),
             JointWork::Sorting(sort) => self.reads_quickly(&sort.source_read().into(), states),
+            JointWork::Listing => states.count() <= KEYS_MAX,
             JointWork::Constant => {
                 self.held_bytes(states);
                 true

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::keyspace::KeyspaceCommand;
 use super::operands::Combined;
 use super::sets::MultiKeySets;
 use super::sort::MultiKeySort;
@@ -18,8 +19,6 @@ pub(super) struct JointFacts<'a> {
     pub(super) arguments: Arguments<'a>,
     /// Whether the command only replaces or deletes its keys, or asks whether they exist.
     pub(super) is_blind: bool,
-    /// Whether the command deletes, moves or expires whole values, and no entries.
-    pub(super) is_on_whole_values: bool,
     pub(super) work: JointWork<'a>,
     pub(super) events: JointEvents,
 }
@@ -47,6 +46,8 @@ pub(super) enum JointWork<'a> {
     Registers,
     /// Takes the product of the lengths of its values.
     Quadratic,
+    /// Goes through all keys of the transaction.
+    Listing,
     /// Applies this update to each key.
     OnEach(&'a Update),
     /// Searches the last key for places.
@@ -92,17 +93,11 @@ impl MultiKeyOperation {
                 arguments: Arguments::Values(set.values.as_slice()),
                 ..F::producer(W::Constant, V::Written(set.expiry.write_events()))
             },
-            Self::Delete => F::consumer(W::Constant, V::Deleted)
-                .on_whole_values()
-                .blind(),
+            Self::Delete => F::consumer(W::Constant, V::Deleted).blind(),
             Self::Exists => F::read(W::Constant).blind(),
-            Self::Rename(_) => {
-                F::consumer(W::Copying, V::Moved([E::RenameFrom, E::RenameTo])).on_whole_values()
-            }
+            Self::Rename(_) => F::consumer(W::Copying, V::Moved([E::RenameFrom, E::RenameTo])),
             Self::Copy(..) => F::producer(W::Copying, V::Copied),
-            Self::Move(_) => {
-                F::consumer(W::Copying, V::Moved([E::MoveFrom, E::MoveTo])).on_whole_values()
-            }
+            Self::Move(_) => F::consumer(W::Copying, V::Moved([E::MoveFrom, E::MoveTo])),
             Self::MoveElement(from, to) => F::consumer(W::Constant, V::MovedElement(*from, *to)),
             Self::Pop(update) => F::consumer(W::OnEach(update), V::Noted),
             Self::Blocking(_) => F::consumer(W::Copying, V::Noted),
@@ -140,6 +135,8 @@ impl MultiKeyOperation {
             Self::Sort(sort) => F::read(W::Sorting(sort)).with(Arguments::Patterns(sort)),
             Self::Bits(_) => F::stored(E::Set),
             Self::Subsequence(_) => F::read(W::Quadratic),
+            Self::Keyspace(KeyspaceCommand::Flush(_)) => F::consumer(W::Listing, V::Noted),
+            Self::Keyspace(_) => F::new(Access::Read, W::Listing, V::Noted),
             Self::Script(script) => {
                 let access = if script.is_read_only {
                     Access::Read
@@ -161,7 +158,6 @@ impl<'a> JointFacts<'a> {
             access,
             arguments: Arguments::Bytes(0),
             is_blind: false,
-            is_on_whole_values: false,
             work,
             events,
         }
@@ -173,7 +169,6 @@ impl<'a> JointFacts<'a> {
         Self {
             arguments: Arguments::Bytes(facts.bytes),
             is_blind: matches!(facts.input, Input::Existence),
-            is_on_whole_values: matches!(update, Update::Key(_) | Update::Expiry(_)),
             ..Self::new(facts.access, JointWork::OnEach(update), JointEvents::Noted)
         }
     }
@@ -205,13 +200,6 @@ impl<'a> JointFacts<'a> {
             ..self
         }
     }
-
-    const fn on_whole_values(self) -> Self {
-        Self {
-            is_on_whole_values: true,
-            ..self
-        }
-    }
 }
 
 impl MultiKeyCommand {
@@ -225,13 +213,6 @@ impl MultiKeyCommand {
     #[must_use]
     pub const fn role(&self) -> Option<WriteRole> {
         self.operation.facts().access.role()
-    }
-
-    /// Whether the command takes entries out of a collection.
-    #[must_use]
-    pub const fn takes_entries(&self) -> bool {
-        let facts = self.operation.facts();
-        matches!(facts.access, Access::Write(WriteRole::Consumer)) && !facts.is_on_whole_values
     }
 
     /// Whether a transaction can execute the command without the values of its keys.

@@ -11,6 +11,7 @@ mod events;
 mod facts;
 pub(super) mod hyperloglog;
 pub(super) mod keys;
+pub(super) mod keyspace;
 pub(super) mod operands;
 pub(super) mod pop;
 mod sent;
@@ -32,6 +33,7 @@ pub use self::term_writes::TermWrites;
 use self::bits::MultiKeyBits;
 use self::events::Before;
 use self::keys::SetAll;
+use self::keyspace::KeyspaceCommand;
 use self::sets::MultiKeySets;
 use self::sort::MultiKeySort;
 use self::sorted_sets::MultiKeyRanked;
@@ -95,6 +97,8 @@ pub(super) enum MultiKeyOperation {
     Bits(MultiKeyBits),
     /// `LCS`
     Subsequence(Subsequence),
+    /// `KEYS`, `FLUSHDB` and their like.
+    Keyspace(KeyspaceCommand),
     /// `EVAL`
     Script(Script),
     /// `PUBLISH`. Its reply is the place of its message: see [`States::messages`].
@@ -206,6 +210,7 @@ impl MultiKeyCommand {
     #[must_use]
     pub fn finds_keys(&self) -> bool {
         self.script().is_some()
+            || matches!(self.operation, MultiKeyOperation::Keyspace(_))
             || matches!(&self.operation, MultiKeyOperation::Sort(sort) if sort.finds_keys())
     }
 
@@ -302,6 +307,7 @@ impl MultiKeyCommand {
             MultiKeyOperation::Subsequence(multi_key) => {
                 multi_key.apply(&self.keys, states, context)
             }
+            MultiKeyOperation::Keyspace(command) => Ok(command.apply(states, host, context).0),
             MultiKeyOperation::Script(script) => {
                 Ok(script::run(script, &self.keys, states, host, context))
             }

@@ -187,6 +187,31 @@ impl States {
         self.listings = Arc::clone(listings);
     }
 
+    /// The keys that match a pattern, and the steps that it took to find them. `None`: they are not known yet.
+    pub(crate) fn list(&mut self, pattern: &[u8]) -> Option<(Vec<Bytes>, usize)> {
+        let listing = (self.database, Bytes::copy_from_slice(pattern));
+        if !self.listings.contains_key(&listing) {
+            self.unlisted.insert(listing);
+            return None;
+        }
+        // The states of all keys that were listed are here, and those that were written since.
+        let pattern = crate::Pattern::new(pattern).ok()?;
+        let mut steps = 0;
+        let live = self.of.iter().filter(|(_, state)| state.known().is_some());
+        let own = live.filter_map(|(key, _)| match Database::split(key) {
+            (database, rest) if database == self.database => Some(key.slice_ref(rest)),
+            _ => None,
+        });
+        let keys = own.filter(|key| pattern.matches_counted(key, &mut steps));
+        let keys = keys.collect();
+        Some((keys, steps))
+    }
+
+    /// The number of keys whose states are known.
+    pub(super) fn count(&self) -> usize {
+        self.of.len()
+    }
+
     /// What scripts wanted to list, but could not.
     pub fn unlisted(&mut self) -> BTreeSet<Listing> {
         std::mem::take(&mut self.unlisted)
@@ -404,26 +429,6 @@ impl States {
     /// The state of the only key.
     pub(crate) fn into_one(self) -> State {
         self.of.into_values().next().unwrap_or_default()
-    }
-
-    /// The keys that match a pattern, and the steps that it took to find them. `None`: they are not known yet.
-    pub(crate) fn list(&mut self, pattern: &[u8]) -> Option<(Vec<Bytes>, usize)> {
-        let listing = (self.database, Bytes::copy_from_slice(pattern));
-        if !self.listings.contains_key(&listing) {
-            self.unlisted.insert(listing);
-            return None;
-        }
-        // The states of all keys that were listed are here, and those that were written since.
-        let pattern = crate::Pattern::new(pattern).ok()?;
-        let mut steps = 0;
-        let live = self.of.iter().filter(|(_, state)| state.known().is_some());
-        let own = live.filter_map(|(key, _)| match Database::split(key) {
-            (database, rest) if database == self.database => Some(key.slice_ref(rest)),
-            _ => None,
-        });
-        let keys = own.filter(|key| pattern.matches_counted(key, &mut steps));
-        let keys = keys.collect();
-        Some((keys, steps))
     }
 
     /// Publishes a message when the script has taken effect. A text that goes to several channels in a row is kept once.

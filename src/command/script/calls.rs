@@ -8,10 +8,11 @@ use mlua::{Error, MultiValue, Value};
 use super::limit::Ended;
 use super::meter::Meter;
 use super::tally::ScriptTally;
+use crate::multi_key::keyspace::KeyspaceCommand;
 use crate::number::general;
 use crate::{
-    Command, CommandError, CommandKind, Context, FillCommand, Host, KeysQuery, MultiKeyCommand,
-    Reply, Rights, RingCommand, ServerCommand, SessionCommand, States, TopologyQuery,
+    Command, CommandError, CommandKind, Context, FillCommand, Host, MultiKeyCommand, Reply, Rights,
+    RingCommand, ServerCommand, SessionCommand, States, TopologyQuery,
 };
 use quorate_core::model::{Database, WriteRole};
 use quorate_core::resp::{Args, KeptRequest};
@@ -205,40 +206,17 @@ impl Calls<'_> {
     }
 
     fn on_ring(&mut self, command: RingCommand<'_>, args: Args<'_>) -> Result<Reply, Ended> {
-        let array = |keys: Vec<Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
+        if let Some(command) = KeyspaceCommand::of(&command) {
+            let (reply, steps) = command.apply(self.states, self.host, self.context);
+            self.meter.spend(steps as u64)?;
+            return Ok(reply);
+        }
         Ok(match command {
-            RingCommand::Keys(KeysQuery::All { pattern }) => array(self.list(pattern)?),
-            RingCommand::Keys(KeysQuery::Random) => {
-                let keys = self.list(b"*")?;
-                let chosen = self.context.seed % keys.len().max(1) as u64;
-                keys.into_iter().nth(chosen as usize).into()
-            }
-            // One page has all keys, whatever the cursor: a scan may return a key more than once.
-            RingCommand::Keys(KeysQuery::Scan { pattern, kind, .. }) => {
-                let mut keys = self.list(pattern.unwrap_or(b"*"))?;
-                if let Some(kind) = kind {
-                    keys.retain(|key| {
-                        let known = self.states.get(key).ok().and_then(|state| state.known());
-                        known.is_some_and(|known| {
-                            kind.eq_ignore_ascii_case(known.kind.name().as_bytes())
-                        })
-                    });
-                }
-                Reply::Array(vec![Reply::bulk(b"0"), array(keys)])
-            }
-            RingCommand::Export { .. }
-            | RingCommand::Backup { .. }
-            | RingCommand::TransferFacts => self.tally.reject(NOT_ALLOWED),
-            // The ring has not seen these writes yet.
-            RingCommand::DatabaseSize if self.host.has_written() => {
-                Reply::integer(self.list(b"*")?.len())
-            }
-            RingCommand::DatabaseSize | RingCommand::Channels(_) => {
+            RingCommand::Channels(_) => {
                 let words = args.iter().map(Bytes::copy_from_slice).collect();
                 self.host
                     .ask((self.states.database(), words), self.context.limit)
             }
-            RingCommand::Flush { is_all } => self.flush(is_all)?,
             RingCommand::Publish {
                 kind,
                 channel,
@@ -253,30 +231,8 @@ impl Calls<'_> {
                     reply
                 }
             },
+            _ => self.tally.reject(NOT_ALLOWED),
         })
-    }
-
-    /// Deletes each key, so that the flush takes effect together with the rest of the script.
-    fn flush(&mut self, is_all: bool) -> Result<Reply, Ended> {
-        let own = self.states.database();
-        self.host.on_write();
-        for database in Database::all().filter(|database| is_all || *database == own) {
-            self.states.select(database);
-            for key in self.list(b"*")? {
-                if let Ok(state) = self.states.get(&key) {
-                    state.set(None);
-                }
-            }
-        }
-        self.states.select(own);
-        Ok(Reply::Ok)
-    }
-
-    /// The keys that match a pattern. If they are not known yet, the script starts again with them.
-    fn list(&mut self, pattern: &[u8]) -> Result<Vec<Bytes>, Ended> {
-        let (keys, steps) = self.states.list(pattern).unwrap_or_default();
-        self.meter.spend(steps as u64)?;
-        Ok(keys)
     }
 }
 

@@ -27,8 +27,7 @@
 //!   (`unread`).
 //! - **A transaction** is queued as the arguments of its commands: `request_bytes_max` in total. A script that is
 //!   called by its SHA-1 name is queued with its source.
-//! - **A turn** of one connection ends after 256 KiB sent, so that other connections can run. A command with more
-//!   than 256 keys on a single node also runs in parts.
+//! - **A turn** of one connection ends after 256 KiB sent, so that other connections can run.
 //! - **Closing** a connection is done by a background thread (`closing`).
 //! - **A line of `MONITOR`** has at most 4 KiB, and one more argument of at most 4 KiB.
 

@@ -9,7 +9,6 @@ use tokio::time::timeout_at;
 use crate::context::NodeContext;
 use crate::replica::Replica;
 use quorate_core::model::{Headroom, NodeTag, Summary, WriteRole};
-use quorate_core::ring::Role;
 use quorate_core::wire::call;
 use quorate_net::Lane;
 use quorate_protocol::Contact;
@@ -91,27 +90,6 @@ impl NodeContext {
                     .members()
                     .iter()
                     .all(|member| self.takes(member.tag, growth)))
-    }
-
-    /// Whether producers may add so many bytes to keys of the whole ring.
-    pub(crate) async fn admits_spread(self: &Arc<Self>, bytes: usize) -> bool {
-        let view = Arc::clone(&self.view.borrow());
-        let members = Vec::from_iter(
-            view.members()
-                .iter()
-                .filter(|member| member.role != Role::Proxy),
-        );
-        let share = bytes.min(bytes * usize::from(view.params().n) / members.len().max(1));
-        for member in members.iter().filter(|member| member.reachable) {
-            if member.tag != self.self_tag && !self.takes(member.tag, share) {
-                self.ask_for_report(member.tag, b"any").await;
-            }
-            if self.reported_by(member.tag).is_some() && !self.takes(member.tag, share) {
-                self.count_refusal();
-                return false;
-            }
-        }
-        true
     }
 
     /// Whether a producer may add so many bytes to a key, or if it `replaces` the value, write one of this length. A home that

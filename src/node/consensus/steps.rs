@@ -74,10 +74,15 @@ impl Updater {
                 // This node is probably cut off, and each further round would take a timeout.
                 return Unlocked::Unknown;
             }
-            for ((key, write), reply) in round.iter().zip(replies) {
-                if let (Write::Staged(staged), Ok(_)) = (write, &reply) {
-                    Box::pin(self.drop_stage(staged.stage.clone())).await;
-                }
+            let is_done = |((_, write), reply): &(&(Bytes, Write), &Stepped)| {
+                matches!(write, Write::Staged(_)) && reply.is_ok()
+            };
+            let done = round.iter().zip(&replies).filter(is_done);
+            let done = Vec::from_iter(done.map(|(write, _)| write.clone()));
+            if !done.is_empty() {
+                Box::pin(self.drop_stages(&done)).await;
+            }
+            for ((key, _), reply) in round.iter().zip(replies) {
                 if let (Some(written), Ok(Some(seen))) =
                     (&mut written, reply.as_ref().map(Reply::sighting))
                 {
@@ -120,7 +125,7 @@ impl Updater {
         let mut forwarded = BTreeMap::<NodeTag, (Vec<usize>, Vec<_>)>::new();
         for (place, (key, step)) in steps.iter().enumerate() {
             let mut attempt = self.step_attempt(key, Change::Step(step.clone()));
-            let is_short = !attempt.is_alone();
+            let is_short = !attempt.is_alone() && step.source().is_none();
             if is_short && self.choice_for_key(key, now) == ProposerChoice::Own {
                 batch.push((key.clone(), attempt.updates));
                 places.push(place);

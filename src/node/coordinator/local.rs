@@ -3,6 +3,7 @@
 //! This node's own copy is the whole quorum. The rules of a replica are the same, but there are no
 //! peers to wait for, no hints to store and no batches to build.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Inner;
@@ -15,7 +16,7 @@ use quorate_core::model::{
 };
 use quorate_core::ring::View;
 use quorate_core::wire::Refusal;
-use quorate_store::ExpiryChange;
+use quorate_store::{ExpiryChange, Replacement};
 
 /// Runs requests at once. It is valid for one batch only: get a new one for the next, as the ring may have changed.
 #[derive(Debug)]
@@ -126,20 +127,13 @@ impl<'a> Local<'a> {
         summary.filter(|summary| summary.is_live(self.now()))
     }
 
-    /// Whether a transaction has locked some key lately.
-    #[must_use]
-    pub fn may_have_locks(&self) -> bool {
-        self.replica.may_have_locks()
-    }
-
-    /// Writes a value, or deletes it (`None`). Returns whether there was a live value. `None`: it `may_wait`, and has to for a
+    /// Writes a value, or deletes it (`None`). Returns whether there was a live value. `None`: it has to wait for a
     /// transaction or an update, and nothing was done.
     pub fn write(
         &self,
         key: LocalKey<'_>,
         value: Option<&[u8]>,
         expires_at: Option<Millis>,
-        may_wait: bool,
     ) -> Result<Option<bool>, Refusal> {
         let bytes = self.database.key(key.name);
         let key = self.hashed(&bytes, key.hash);
@@ -161,21 +155,61 @@ impl<'a> Local<'a> {
                 kind: Kind::String,
                 covers: false,
             };
-            let replica = self.replica;
-            let written = if may_wait {
-                replica.write_once(key, record, None, self.wall)
-            } else {
-                replica.write(key, record, self.wall)
-            };
-            match written? {
+            match self.replica.write_once(key, record, None, self.wall)? {
                 Written::Applied(prior) => return Ok(Some(prior.live)),
                 // Another connection wrote a newer version first: retry with a version above that.
                 // Each retry means that some other write took effect.
                 Written::Superseded(by) => self.pass(by.stamp.unwrap_or_default().newest())?,
-                Written::Promised(_) if may_wait => return Ok(None),
-                Written::Promised(ballot) => self.pass(ballot)?,
+                Written::Promised(_) => return Ok(None),
             }
         }
+    }
+
+    /// Writes or deletes (`None`) several keys at one moment. Returns how many had a live value. `None`: nothing was done,
+    /// because that needs a transaction.
+    pub fn write_together<'k>(
+        &self,
+        writes: impl Iterator<Item = (&'k [u8], Option<&'k [u8]>)>,
+    ) -> Option<usize> {
+        // The last value of a key counts.
+        let writes =
+            BTreeMap::from_iter(writes.map(|(key, value)| (self.database.key(key), value)));
+        let now = self.now();
+        let mut found = Vec::with_capacity(writes.len());
+        let mut newest = Version::default();
+        for (key, value) in &writes {
+            let key = self.hashed(key, None);
+            let held = self.replica.summary(key);
+            if held.is_some_and(|held| !held.kind.is_clear(false) || held.kind == Kind::Pending) {
+                return None;
+            }
+            newest = newest.max(held.map_or_default(|held| held.stamp.newest()));
+            found.push((key, held, *value));
+        }
+        self.pass(newest).ok()?;
+        let version = self.stamp();
+        let mut live = 0;
+        let mut growth = 0;
+        let all = Vec::from_iter(found.into_iter().map(|(key, held, value)| {
+            let is_live = held.is_some_and(|held| held.is_live(now));
+            live += usize::from(is_live);
+            growth += value.map_or_default(|value| key.bytes.len() + value.len());
+            let record = RecordRef {
+                version,
+                expiry: Expiry { version, at: None },
+                value,
+                kind: Kind::String,
+                covers: false,
+            };
+            Replacement {
+                key,
+                held: held.map(|held| held.stamp),
+                // As in `write`, a missing key gets no tombstone.
+                record: (value.is_some() || is_live).then(|| record.to_record()),
+            }
+        }));
+        let is_written = self.replica.replace_together(&all, growth, self.wall)?;
+        is_written.then_some(live)
     }
 
     /// Updates a key and returns the reply. `None`: it may take long, and nothing was done.

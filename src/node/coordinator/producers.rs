@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 
 use super::slot::Slot;
-use super::{Action, Coordinator, RequestError};
+use super::{Action, RequestError};
 use crate::context::NodeContext;
 use quorate_command::{Commands, Update};
 use quorate_core::model::WriteRole;
@@ -94,13 +94,6 @@ pub(super) async fn check_transaction(
         }
     }
     Ok(())
-}
-
-impl Coordinator {
-    /// Whether the members have room for producers that add so many bytes to keys all over the ring.
-    pub fn admits_spread(&self, bytes: usize) -> BoxFuture<'_, bool> {
-        Box::pin(self.0.node.admits_spread(bytes))
-    }
 }
 
 impl Drop for AdmittedWrite<'_> {

@@ -17,15 +17,18 @@ use quorate_protocol::snapshot::{Observation, Snapshot};
 impl Coordinator {
     /// Whether reads that are not whole by themselves show one moment all the same, because their keys have not changed since.
     /// `read` returns the request at each place. At most `window` keys are read at once.
+    ///
+    /// # Errors
+    /// If a key cannot be read.
     pub fn confirm<'f>(
         &'f self,
         snapshot: &'f Snapshot,
         read: &'f (dyn Fn(usize) -> Request + Sync),
         window: usize,
-    ) -> BoxFuture<'f, bool> {
+    ) -> BoxFuture<'f, Result<bool, RequestError>> {
         Box::pin(async move {
             let Some(places) = snapshot.to_confirm() else {
-                return false;
+                return Ok(false);
             };
             let mut requests = places.clone().map(|place| Request {
                 action: Action::Summary,
@@ -36,13 +39,17 @@ impl Coordinator {
             stream.omit_events();
             stream.keep_read_order(&|_| CommandPart::Later);
             for place in places {
-                stream.next().await;
+                if let Some(Outcome::Failed(error)) = stream.next().await
+                    && error != RequestError::Contended
+                {
+                    return Err(error);
+                }
                 if !snapshot.is_unchanged(place, stream.observation()) {
-                    return false;
+                    return Ok(false);
                 }
                 tokio::task::consume_budget().await;
             }
-            true
+            Ok(true)
         })
     }
 
@@ -67,7 +74,14 @@ impl Coordinator {
                 commands: ordered.iter().flat_map(commands_of).collect(),
                 watched: Vec::new(),
             };
-            let Reply::Array(replies) = self.run_commands(together).await? else {
+            let level = ordered
+                .iter()
+                .map(|read| read.level)
+                .find(|level| *level == Level::Linearizable);
+            let Reply::Array(replies) = self
+                .run_at(level.unwrap_or(Level::Quorum), together)
+                .await?
+            else {
                 return Err(RequestError::TooLong(self.node().memory.reply_bytes()));
             };
             let mut replies = replies.into_iter();
@@ -120,10 +134,18 @@ impl PlainReader for Coordinator {
         })
     }
 
-    fn is_whole<'a>(&'a self, snapshot: &'a Snapshot, keys: &'a [Bytes]) -> BoxFuture<'a, bool> {
+    fn is_whole<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+        keys: &'a [Bytes],
+    ) -> BoxFuture<'a, Result<bool, UpdateError>> {
         Box::pin(async move {
             let read = |place: usize| at_quorum(&keys[place], Action::Summary);
-            snapshot.is_whole() || self.confirm(snapshot, &read, WINDOW_MAX).await
+            Ok(snapshot.is_whole()
+                || self
+                    .confirm(snapshot, &read, WINDOW_MAX)
+                    .await
+                    .map_err(of_query)?)
         })
     }
 }

@@ -25,12 +25,6 @@ impl Replica {
         Ok(self.written(key, record.version, applied, wall))
     }
 
-    /// Whether a transaction has locked some key lately.
-    #[must_use]
-    pub(crate) fn may_have_locks(&self) -> bool {
-        self.store.may_have_locks()
-    }
-
     /// Whether anti-entropy must leave a record to its writer. Digests cover only older ones.
     #[must_use]
     pub fn is_in_progress(&self, record: RecordRef<'_>, wall: Millis) -> bool {

@@ -19,17 +19,67 @@ pub(super) struct Allowance {
     _turn: OwnedSemaphorePermit,
 }
 
+/// What the memory of a transaction depends on.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TransactionSize {
+    /// The number of its commands.
+    pub commands: usize,
+    /// The number of its distinct keys, or of those of one command if that is more.
+    pub keys: usize,
+    /// The length of its commands.
+    pub bytes: usize,
+}
+
 impl Transactions {
     /// The most keys of one transaction at present.
     #[must_use]
     pub fn keys_max(&self) -> usize {
-        let memory = &self.0.node.memory;
-        (memory.unused() / KEY_BYTES)
-            .clamp(KEYS_MAX, SCRIPT_KEYS_MAX)
-            .min(memory.request_bytes() / KEY_BYTES)
+        (self.spare_bytes() / KEY_BYTES)
+            .clamp(KEYS_MAX, MOST_KEYS)
+            .min(self.0.node.memory.request_bytes() / KEY_BYTES)
     }
 
-    /// How much one transaction may write. It all goes into one decision record.
+    /// Checks that this node has the memory for a transaction, before its commands are copied.
+    ///
+    /// # Errors
+    /// The error reply.
+    pub fn check_size(&self, size: TransactionSize) -> Result<(), String> {
+        let keys_max = self.keys_max();
+        if size.keys > keys_max {
+            return Err(format!("TOOBIG {}", UpdateError::TooManyKeys(keys_max)));
+        }
+        let needed =
+            size.keys * KEY_BYTES + size.commands * COMMAND_BYTES + size.bytes * ARGUMENT_COPIES;
+        let spare = self.spare_bytes();
+        let two_strings = 2 * self.0.node.result_bytes_max();
+        if needed > spare && size.bytes > two_strings.max(COMMANDS_BYTES_MIN) {
+            return Err(format!(
+                "TOOBIG the transaction needs about {needed} bytes of memory where {spare} are free (limited by max_memory): \
+                 send several, or a pipeline without MULTI; nothing was changed"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The memory for the one large transaction that runs at a time. A full cache evicts for it.
+    fn spare_bytes(&self) -> usize {
+        let memory = &self.0.node.memory;
+        let evictable = memory.bytes().filter(|_| memory.has_victims());
+        let evictable = usize::try_from(evictable.unwrap_or(0) / 4).unwrap_or(usize::MAX);
+        memory.unused().max(evictable).min(SPARE_BYTES_MAX)
+    }
+
+    /// How much a transaction may write beyond its decision record, through [stages](super::stages): as much as its commands
+    /// have brought along.
+    pub(super) fn staged_bytes_max(&self, work: &Work) -> usize {
+        // A term has no stages, and combined commands can run singly.
+        let has_stages = self.0.node.versions.all_know(STAGES_SINCE)
+            && !work.is_of_term()
+            && work.replies_max.is_none();
+        work.bytes * usize::from(has_stages)
+    }
+
+    /// How much the decision record of a transaction holds.
     pub(super) fn written_bytes_max(&self) -> usize {
         let node = &self.0.node;
         let record_bytes = node.collections.of_ring(&node.memory).grown;
@@ -43,7 +93,9 @@ impl Transactions {
         let node = &self.0.node;
         Bounds {
             read_bytes: node.read_bytes_max(),
-            written_bytes: Some(self.written_bytes_max().max(SMALL_BYTES)),
+            written_bytes: Some(
+                self.written_bytes_max().max(SMALL_BYTES) + self.staged_bytes_max(work),
+            ),
             // Enough to swap two collections. A member keeps so much free for its largest one.
             given_bytes: match node.versions.all_know(STAGES_SINCE) {
                 true => 2 * node.collections.of_ring(&node.memory).grown,
@@ -121,9 +173,15 @@ impl Transactions {
     }
 }
 
-/// The most keys of a script, memory allowing.
-const SCRIPT_KEYS_MAX: usize = 250_000;
+/// The most keys of a transaction, memory allowing.
+const MOST_KEYS: usize = 250_000;
 /// About what a transaction needs for each key.
 const KEY_BYTES: usize = 2_048;
+const COMMAND_BYTES: usize = 256;
+/// In the commands, in the stages or the decision, and in the records.
+const ARGUMENT_COPIES: usize = 3;
+/// The commands of any transaction may be so long.
+const COMMANDS_BYTES_MIN: usize = 1024 * 1024;
+const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 /// What any transaction may have in memory.
 const SMALL_BYTES: usize = 4 * 1024 * 1024;

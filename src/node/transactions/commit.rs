@@ -27,7 +27,6 @@ impl Transactions {
         on_commit: impl FnOnce(bool),
     ) -> Result<(), RetryReason> {
         let node = &self.0.node;
-        let env = &self.0.node.env;
         if locks.held.is_empty() {
             after.publish().await;
             return Ok(());
@@ -53,7 +52,7 @@ impl Transactions {
         let changed = keys.iter().filter_map(|key| states.of(key));
         let bytes: usize = changed.map(|state| state.held_bytes() + WRITE_BYTES).sum();
         let mut writes = if bytes.max(locks.bytes) > SHORT_BYTES {
-            let writes = env.tasks.offload(move || states.writes()).await;
+            let writes = node.env.tasks.offload(move || states.writes()).await;
             // The node is stopping, and others abort the attempt.
             writes.map_err(|_| RetryReason::Failed(UpdateError::Overloaded))?
         } else {
@@ -67,8 +66,8 @@ impl Transactions {
                 Unlocked::Some | Unlocked::Unknown => Err(RetryReason::Conflict),
             };
         }
-        let bytes = decision_bytes(writes.iter().map(|(key, write)| (key, write)));
-        if let Err(reason) = self.decide(id, &slot, writes.clone(), bytes).await {
+        let decided = self.decide(id, &slot, &mut writes, locks.staged_bytes_max);
+        if let Err(reason) = decided.await {
             if matches!(reason, RetryReason::Failed(UpdateError::Uncertain)) {
                 // A node that finds a lock asks the decision record, so nobody may use it again.
                 slot.abandon(id);
@@ -78,6 +77,7 @@ impl Transactions {
             }
             return Err(reason);
         }
+        let bytes = bytes_of(&writes);
         let in_order = self.turn_to_publish(&after).await;
         after.publish().await;
         drop(in_order);
@@ -140,16 +140,20 @@ impl Transactions {
         self.0.updater.unlock(id, &writes).await
     }
 
-    /// Writes the decision record, which takes at most `bytes`. `Ok`: the attempt is committed.
+    /// Writes the decision record. Up to `staged_bytes_max` of the values go into stages if it has no room for them. `Ok`: the attempt is committed.
     async fn decide(
         &self,
         id: TransactionId,
         slot: &DecisionSlot,
-        writes: Vec<(Bytes, Write)>,
-        bytes: usize,
+        writes: &mut [(Bytes, Write)],
+        staged_bytes_max: usize,
     ) -> Result<(), RetryReason> {
         let updater = &self.0.updater;
         let bytes_max = self.written_bytes_max();
+        if let Some(excess @ 1..) = bytes_of(writes).checked_sub(bytes_max) {
+            Box::pin(self.stage_excess(id, writes, excess, staged_bytes_max)).await?;
+        }
+        let bytes = bytes_of(writes);
         if bytes > bytes_max {
             return Err(RetryReason::TooLarge(Ok(Reply::writes_too_much(
                 bytes, bytes_max,
@@ -160,7 +164,7 @@ impl Transactions {
             return Err(RetryReason::Conflict);
         }
         let step = |step| updater.step(id.decision_key(), step, self.step_deadline());
-        let mut decided = step(Step::Commit(id.number, writes)).await;
+        let mut decided = step(Step::Commit(id.number, writes.to_vec())).await;
         let error = decided.as_ref().err().copied();
         if error.is_some() {
             // It may be committed. Nothing can be said before that is known.
@@ -212,6 +216,10 @@ impl Transactions {
 pub(super) fn decision_bytes<'a>(writes: impl Iterator<Item = (&'a Bytes, &'a Write)>) -> usize {
     let sizes = writes.map(|(key, write)| key.len() + write.bytes() + WRITE_BYTES);
     WRITE_BYTES + sizes.sum::<usize>()
+}
+
+fn bytes_of(writes: &[(Bytes, Write)]) -> usize {
+    decision_bytes(writes.iter().map(|(key, write)| (key, write)))
 }
 
 /// A large ring has thousands of decision records for each node.

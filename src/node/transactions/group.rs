@@ -341,6 +341,9 @@ impl<'a> CommitGroup<'a> {
             }
             tokio::task::consume_budget().await;
         }
+        if let [only] = &self.tickets[..] {
+            locks.staged_bytes_max = self.transactions.staged_bytes_max(&only.work);
+        }
         while locks.supply(Needed::Writes).await? {}
         locks.recalls.closed().await;
         if locks.was_flushed() {

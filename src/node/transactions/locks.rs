@@ -54,6 +54,8 @@ pub(super) struct LockSet<'a> {
     moved: usize,
     /// What the transactions that were evaluated add to the records.
     pub(super) grown: usize,
+    /// See [`Transactions::staged_bytes_max`]. A group that is too large is divided instead.
+    pub(super) staged_bytes_max: usize,
     turn: &'a LargeTurn,
     /// See [`State::listed`]: as the keys were locked.
     listed: Vec<(Bytes, Option<(Kind, bool)>)>,
@@ -92,6 +94,7 @@ impl<'a> LockSet<'a> {
             bytes: 0,
             moved: 0,
             grown: 0,
+            staged_bytes_max: 0,
             turn,
             listed: Vec::new(),
             wanted: BTreeMap::new(),

@@ -81,7 +81,7 @@ mod work;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -89,6 +89,7 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+pub use self::allowance::TransactionSize;
 use self::kept_values::KeptValues;
 use self::key_usage::UsedKeys;
 pub(crate) use self::plain_reads::PlainReader;
@@ -118,7 +119,6 @@ counters! {
         sent = "transactions_sent", "Transactions on busy keys that another member has run for this node";
         terms = "transaction_terms", "Terms in which this member has kept its locks for the groups on busy keys";
         runners_lost = "transaction_runners_lost", "Times that a member left transactions of this node unanswered, so that their receipts had to be read";
-        not_atomic = "transactions_not_atomic", "Transactions that exceeded a limit and ran in parts. The log names the client and the limit";
     } and {}
 }
 
@@ -223,11 +223,6 @@ impl Transactions {
         &self.0.unlocking
     }
 
-    /// Counts a transaction that runs in parts.
-    pub fn count_not_atomic(&self) {
-        self.0.stats.not_atomic.fetch_add(1, Ordering::Relaxed);
-    }
-
     /// Runs a transaction and returns the array of its replies. With any other reply, nothing was changed:
     /// [`Reply::NoArray`] if a watched key has changed, an error if a limit was exceeded, and [`Reply::Nil`] if a script
     /// needs something that is in its notes, or if it [is redirected](Work::is_redirected).
@@ -256,6 +251,12 @@ impl Transactions {
             return Ok(Reply::Nil);
         } else if work.is_read {
             if let Some(reply) = Box::pin(self.read(&mut work, reader, until)).await? {
+                return Ok(reply);
+            }
+        } else if work.seems_to_read && work.watched.is_empty() {
+            // If it writes after all, it begins again with locks.
+            let mut trial = work.clone();
+            if let Some(reply) = Box::pin(self.read(&mut trial, reader, until)).await? {
                 return Ok(reply);
             }
         } else if self.is_outdated(&work.watched).await? {
@@ -317,7 +318,7 @@ impl fmt::Debug for Transactions {
     }
 }
 
-/// The most keys of one `MULTI` or `WATCH`. A script may use as many on any node.
+/// The most keys of `WATCH`. A transaction may use as many on any node.
 pub const KEYS_MAX: usize = 32_768;
 /// Keys that are locked or read in one round: about a millisecond of work.
 const KEYS_AT_ONCE: usize = 128;

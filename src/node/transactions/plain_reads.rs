@@ -20,7 +20,11 @@ pub(crate) trait PlainReader: Sync {
     ) -> BoxFuture<'a, Result<Vec<Option<(Reply, Observation)>>, UpdateError>>;
 
     /// Whether the reads of these keys show one moment. It may read their versions again.
-    fn is_whole<'a>(&'a self, snapshot: &'a Snapshot, keys: &'a [Bytes]) -> BoxFuture<'a, bool>;
+    fn is_whole<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+        keys: &'a [Bytes],
+    ) -> BoxFuture<'a, Result<bool, UpdateError>>;
 }
 
 /// The keys that one attempt at a snapshot has read in this way.
@@ -44,6 +48,7 @@ impl<'a> PlainReads<'a> {
     pub(super) fn suit(work: &Work, node: &NodeContext) -> bool {
         let quorum = node.quorum;
         work.keys.len() > FEW_KEYS
+            && !work.is_linearizable
             && node.service.is_some()
             && quorum.r().min(quorum.w()) >= quorum.majority_of_n()
             && work.watched.is_empty()
@@ -77,7 +82,7 @@ impl<'a> PlainReads<'a> {
     }
 
     /// Whether all these keys had their states at one moment.
-    pub(super) async fn are_whole(&self) -> bool {
+    pub(super) async fn are_whole(&self) -> Result<bool, UpdateError> {
         self.reader.is_whole(&self.snapshot, &self.keys).await
     }
 }

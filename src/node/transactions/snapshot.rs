@@ -13,7 +13,7 @@ use super::work::{Need, WatchedKey, Work};
 use super::{KEYS_AT_ONCE, PAUSE, RetryReason, Transactions, not_applied};
 use crate::consensus::{PendingUpdate, UpdateError};
 use quorate_command::{Change, Reply, State, States};
-use quorate_core::model::{Database, KeyLock, Kind, LARGE_COLLECTION_BYTES, Millis};
+use quorate_core::model::{Database, KeyLock, Kind, LARGE_COLLECTION_BYTES, Millis, lock};
 
 /// What one attempt at a snapshot has read.
 struct Found<'a> {
@@ -54,7 +54,7 @@ impl Transactions {
         Ok(!both.all(|(watched, now)| watched.is_unchanged(now.seen)))
     }
 
-    /// Runs a transaction that only reads. `None`: its keys change too often, and must be locked.
+    /// Runs a transaction that only reads. `None`: it writes after all, or its keys change too often, so they must be locked.
     pub(super) async fn read(
         &self,
         work: &mut Work,
@@ -66,7 +66,7 @@ impl Transactions {
         let end = clock.monotonic() + self.0.node.timeout;
         for tries in 1..=SNAPSHOTS_MAX {
             match self.snapshot(work, reader, until, &turn).await {
-                Ok(reply) => return Ok(Some(reply)),
+                Ok(reply) => return Ok(reply),
                 Err(RetryReason::TooLarge(result)) => return result.map(Some),
                 Err(RetryReason::Unavailable(_, error) | RetryReason::Failed(error)) => {
                     return Err(error);
@@ -91,14 +91,14 @@ impl Transactions {
     }
 
     /// Reads all values, and then all versions again. If none has changed, the keys had these values at the same time,
-    /// between the two reads. [Plain reads](PlainReads) mostly show that by themselves.
+    /// between the two reads. [Plain reads](PlainReads) mostly show that by themselves. `None`: a script writes or publishes.
     async fn snapshot(
         &self,
         work: &mut Work,
         reader: &dyn PlainReader,
         until: Instant,
         turn: &LargeTurn,
-    ) -> Result<Reply, RetryReason> {
+    ) -> Result<Option<Reply>, RetryReason> {
         let mut found = Found {
             states: States::new(Database::default()),
             plain: PlainReads::new(reader),
@@ -107,34 +107,41 @@ impl Transactions {
         };
         // Answers about remote values hold for one time.
         let mut asked_at = None;
-        let reply = loop {
+        let (replies, trial) = loop {
             Box::pin(self.read_unread(work, &mut found, turn)).await?;
             let states = &mut found.states;
             let now = asked_at
                 .take()
                 .unwrap_or_else(|| self.0.updater.expiry_time());
-            let trial = self
+            let mut trial = self
                 .evaluate(work, Basis::Known(states, &[]), now, until)
                 .await?;
-            if matches!(trial.effect, Effect::Applied(..) | Effect::Refused(_)) {
-                trial.report();
+            if !work.is_read && has_effects(work) {
+                return Ok(None);
             }
-            match trial.effect {
+            match std::mem::replace(&mut trial.effect, Effect::Outgrown) {
                 Effect::Lacking(_) => {
                     Box::pin(self.supply(states, None, Needed::Replies(work.lacking_runs), turn))
                         .await?;
                     asked_at = Some(now);
                 }
-                Effect::Applied(replies, _) => break Reply::Array(replies),
-                Effect::Refused(reply) => return Ok(reply),
+                Effect::Applied(replies, _) => break (replies, trial),
+                Effect::Refused(reply) => {
+                    trial.report();
+                    return Ok(Some(reply));
+                }
                 Effect::NeedsKeys(_) => states.remote().for_each(|(_, state)| state.forget_calls()),
                 Effect::Outgrown => asked_at = Some(now),
             }
         };
         let Found { plain, seen, .. } = found;
         let is_torn = seen.len() + plain.len() > 1
-            && (!plain.are_whole().await || self.is_outdated(&seen).await?);
-        (!is_torn).then_some(reply).ok_or(RetryReason::Conflict)
+            && (!plain.are_whole().await? || self.is_outdated(&seen).await?);
+        if is_torn {
+            return Err(RetryReason::Conflict);
+        }
+        trial.report();
+        Ok(Some(Reply::Array(replies)))
     }
 
     /// Reads the keys of a transaction that it has no state of yet.
@@ -260,6 +267,12 @@ impl Transactions {
             }
         }
     }
+}
+
+/// Whether the last run has written or published something.
+fn has_effects(work: &Work) -> bool {
+    let notes = lock(&work.notes);
+    notes.host.has_written() || !notes.messages.is_empty()
 }
 
 /// Up to which length a read or a lock returns the value. A longer one stays on its homes.

@@ -32,6 +32,10 @@ pub(crate) struct Work {
     pub(crate) bytes: usize,
     /// True if the transaction never changes anything.
     pub(super) is_read: bool,
+    /// True if none of its scripts names a command that writes.
+    pub(super) seems_to_read: bool,
+    /// True if its reads must reach the proposers of their keys, as those at level `linearizable` do.
+    pub(crate) is_linearizable: bool,
     /// Where the transaction is evaluated next.
     pub(super) pace: Pace,
     /// Declared keys that its script has never used. They are locked only if it does.
@@ -175,6 +179,8 @@ impl Work {
             notes: Arc::default(),
             bytes,
             is_read: multi_keys().all(|multi_key| multi_key.is_read()),
+            seems_to_read: multi_keys().all(|multi_key| multi_key.seems_to_read()),
+            is_linearizable: false,
             pace: if is_long { Pace::Pooled } else { Pace::Brief },
             unused: BTreeSet::new(),
             finds_keys,

@@ -3,7 +3,6 @@
 pub(crate) mod lineages;
 pub(crate) mod promises;
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use self::promises::oldest;
@@ -154,12 +153,6 @@ impl Store {
             ..Arriving::new(record)
         };
         self.apply_in(&mut group, key, arriving, now)
-    }
-
-    /// Whether a transaction has locked some key lately.
-    #[must_use]
-    pub fn may_have_locks(&self) -> bool {
-        self.has_locked.load(Ordering::Relaxed)
     }
 
     /// Applies a record if it replaces the one with this stamp; returns whether it did.

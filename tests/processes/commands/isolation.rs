@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::thread;
 
 use redis::{Commands, Connection, Pipeline, cmd};
-use support::{Cluster, PATIENCE, eventually};
+use support::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
 
 use crate::deployed::Deployed;
 
@@ -132,14 +132,75 @@ fn overlapping_writes_of_many_keys_neither_mix_nor_deadlock() {
         let pairs = |keys: &[String]| Vec::from_iter(keys.iter().map(|key| (key.clone(), number)));
         for _ in 0..20 {
             multi().mset(&pairs(&keys)).exec(client).unwrap();
+            let () = client.mset(&pairs(&keys)).unwrap();
             let () = client.mset(&pairs(&linearizable)).unwrap();
         }
     };
     race(&cluster, 6, write, |client| {
         let (values,): (Vec<_>,) = multi().mget(&keys).query(client).unwrap();
         assert_all_equal(&values);
+        assert_all_equal(&client.mget::<_, Vec<_>>(&keys).unwrap());
         assert_all_equal(&client.mget::<_, Vec<_>>(&linearizable).unwrap());
     });
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_node_that_is_alone_writes_and_deletes_keys_together() {
+    let cluster = Cluster::start(1, &[]);
+    let keys = names("k", 300);
+    let write = |number| {
+        let client = &mut cluster.connect(0);
+        let pairs = Vec::from_iter(keys.iter().map(|key| (key, number)));
+        for _ in 0..100 {
+            let () = client.mset(&pairs).unwrap();
+            assert_all_equal(&client.mget::<_, Vec<_>>(&keys[..200]).unwrap());
+            std::assert_matches!(client.del(&keys), Ok(0 | 300));
+        }
+    };
+    thread::scope(|scope| (0..3).for_each(|number| _ = scope.spawn(move || write(number))));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_flush_and_the_writes_after_it_take_effect_together() {
+    let cluster = Deployed::own(&[]);
+    let () = cluster.connect(0).set("rates", 1).unwrap();
+    let reload = |_, client: &mut Connection| {
+        for _ in 0..30 {
+            let () = client.set("old", 1).unwrap();
+            let mut pipe = multi();
+            pipe.cmd("FLUSHDB").ignore().set("rates", 1).ignore();
+            assert_eq!(pipe.cmd("DBSIZE").query(client), Ok((1,)));
+        }
+    };
+    race(&cluster, 1, reload, |client| {
+        assert_eq!(client.get("rates"), Ok(Some(1)));
+    });
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn bulk_loads_run_whole_also_if_they_take_entries() {
+    let cluster = Cluster::start_for_load(1, &["max_memory=512MiB", LOAD_TIMEOUT]);
+    let client = &mut cluster.connect(0);
+    let (mut pages, mut timelines) = (multi(), multi());
+    let value = vec![b'v'; 100_000];
+    for key in names("page", 400) {
+        pages.set(key, &value).ignore();
+    }
+    pages.lpush("log", "w").ltrim("log", 0, 9).ignore();
+    assert_eq!(pages.query(client), Ok((1,)));
+    assert_eq!(client.get("page:0"), Ok(value));
+    for key in names("t", 33_000) {
+        timelines
+            .lpush(&key, "p")
+            .ignore()
+            .ltrim(key, 0, 99)
+            .ignore();
+    }
+    assert_eq!(timelines.srem("none", 1).query(client), Ok((0,)));
+    assert_eq!(cmd("DBSIZE").query(client), Ok(33_401));
 }
 
 #[test]
@@ -185,17 +246,16 @@ fn ten_thousand_keys_change_together_while_others_use_them() {
         pipe.get("k:0").get("k:9999").incr("audits", 1).ignore();
         assert_all_equal(&pipe.query::<Vec<_>>(client).unwrap());
     });
-    assert_eq!(total(&cluster, "transactions_not_atomic"), 0);
 }
 
 #[test]
 #[ignore = "slow: real processes"]
-fn a_transaction_beyond_the_limits_runs_to_its_end_without_its_client() {
+fn a_large_transaction_runs_to_its_end_without_its_client() {
     let cluster = Deployed::own(&["max_value_bytes=1MiB"]);
     let mut client = cluster.connect(1);
     let value = vec![b'v'; 1_000];
-    // Within the limit, beyond it by what it writes, and beyond it by its commands.
-    for (not_atomic, count) in (0..).zip([990, 1_500, 3_000]) {
+    // Its writes fit into a decision record, or a part or most of them need stages.
+    for count in [990, 1_500, 3_000] {
         let (keys, mut pipe) = (names(&count.to_string(), count), redis::pipe());
         pipe.cmd("MULTI");
         for key in &keys {
@@ -212,11 +272,7 @@ fn a_transaction_beyond_the_limits_runs_to_its_end_without_its_client() {
             client.exists(keys.last()) == Ok(true)
         });
         assert_eq!(client.exists(&keys), Ok(count));
-        assert_eq!(total(&cluster, "transactions_not_atomic"), not_atomic);
     }
-    eventually("the log has a warning", PATIENCE, || {
-        cluster.log(0).contains("runs in parts")
-    });
 }
 
 #[test]

@@ -145,11 +145,18 @@ fn long_values_change_together_and_what_is_too_long_is_refused() {
         .unwrap();
     assert_eq!(changed, (1, 1, 0));
     let long = vec![b'y'; 12 << 20];
-    let mut too_long = redis::cmd("MSETNX");
-    for key in ["c", "d", "e"] {
-        too_long.arg(key).arg(&long);
-    }
-    let refused = too_long.query::<i64>(&mut client).unwrap_err();
+    // Values that a command brings along may go beyond its decision record. Those that it makes up may not.
+    let brought = ["f", "g", "h"].map(|key| (key, &long));
+    assert_eq!(client.mset_nx(&brought), Ok(true));
+    assert_eq!(cluster.connect(1).strlen("h"), Ok(long.len()));
+    assert_eq!(client.del(&["f", "g", "h"]), Ok(3));
+    let mut too_long = redis::cmd("EVAL");
+    too_long.arg("for _, key in ipairs(KEYS) do redis.call('setrange', key, 12582912, 'y') end");
+    let refused = too_long
+        .arg(3)
+        .arg(&["c", "d", "e"])
+        .exec(&mut client)
+        .unwrap_err();
     assert_eq!(refused.code(), Some("TOOBIG"), "{refused}");
     let pairs = Vec::from_iter((0..250_001).map(|number| (format!("many:{number}"), 1)));
     let mut too_many = redis::cmd("MSETNX");

@@ -26,7 +26,8 @@ enum Crossing {
     Other(fn(&Cluster) -> String),
 }
 
-const CROSSINGS: [(&str, Crossing); 41] = [
+const CROSSINGS: [(&str, Crossing); 42] = [
+    ("size of a `MULTI`", Other(long_transaction)),
     (
         "key",
         Script("redis.pcall('set', string.rep('k', 65537), 1)"),
@@ -283,6 +284,16 @@ fn long_queue(cluster: &Cluster) -> String {
     (0..100)
         .find_map(|_| error_of(client, "SET s #1000000"))
         .unwrap_or_default()
+}
+
+/// The queue of the proxy holds no more than two strings, so this asks the member.
+fn long_transaction(cluster: &Cluster) -> String {
+    let client = &mut cluster.connect(MEMBER);
+    let () = must(client, "MULTI");
+    repeat(client, 0..115_000, "SET bulk% #280");
+    let error = error_of(client, "EXEC");
+    assert_eq!(must::<usize>(client, "DBSIZE"), 0);
+    error.unwrap_or_default()
 }
 
 fn wide_transaction(cluster: &Cluster) -> String {

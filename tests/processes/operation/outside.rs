@@ -130,9 +130,9 @@ fn tryagain_is_sent_only_for_what_has_changed_nothing() {
     for (prefix, commands) in [
         (
             "TRYAGAIN",
-            "GET a,MGET a b,EXISTS a b,INCR a,HGET a f,RENAME a b",
+            "GET a,MGET a b,EXISTS a b,INCR a,HGET a f,RENAME a b,MSET a 1 b 2,DEL a b",
         ),
-        ("NOQUORUM", "SET a 1,MSET a 1 b 2,DEL a b"),
+        ("NOQUORUM", "SET a 1"),
     ] {
         for command in commands.split(',') {
             let sent = redis::Cmd::new()

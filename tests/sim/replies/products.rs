@@ -20,8 +20,6 @@ fn a_reply_that_has_no_room_changes_nothing() {
             vec![get(50); 4],
             vec!["SET other 1".into(), get(900)],
         ] {
-            // Or it would run in parts.
-            let () = client.call(&["WATCH", "h"]);
             let () = client.call("MULTI");
             for command in commands {
                 let () = client.run(&command).unwrap();

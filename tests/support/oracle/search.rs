@@ -3,7 +3,7 @@
 //! - A request that was answered before another was sent comes first. So does the earlier of two requests of a pipeline that
 //!   share a key.
 //! - A request that has failed may take effect at any later time, or never. One that has met a limit has no effect.
-//! - `MSET`, `DEL` and `WATCH` take one step for each key. In transactions and scripts they do not.
+//! - `WATCH` takes one step for each key.
 //! - `EXEC` must abort if a watched key has changed, and must commit if nobody has written to one. It may do either if a key
 //!   was overwritten with what it held, or was created and deleted again.
 
@@ -51,8 +51,6 @@ struct Step {
 enum Action {
     Read(Words),
     Write(Words),
-    /// One of so many parts of a command whose reply is the sum of theirs.
-    Count(Words, usize),
     Watch(String),
     Exec(Vec<Words>),
 }
@@ -100,22 +98,18 @@ fn parts(entry: &Entry) -> Vec<(Action, Option<Reply>)> {
             return vec![(Action::Exec(commands), reply())];
         }
     };
-    let (name, arguments) = call.sent.split_at(1);
-    let each = |words| arguments.chunks(words).map(|part| [name, part].concat());
-    match (name[0].as_str(), reply()) {
-        ("MSET", _) => Vec::from_iter(each(2).map(|part| (Action::Write(part), reply()))),
-        ("DEL" | "UNLINK", _) if arguments.len() > 1 => {
-            Vec::from_iter(each(1).map(|part| (Action::Count(part, arguments.len()), reply())))
-        }
-        _ if is_read(&call.meant) => vec![(Action::Read(call.meant.clone()), reply())],
-        _ => vec![(Action::Write(call.meant.clone()), reply())],
-    }
+    let action = if is_read(&call.meant) {
+        Action::Read
+    } else {
+        Action::Write
+    };
+    vec![(action(call.meant.clone()), reply())]
 }
 
 impl Action {
     fn names(&self, key: &String) -> bool {
         match self {
-            Self::Read(words) | Self::Write(words) | Self::Count(words, _) => words.contains(key),
+            Self::Read(words) | Self::Write(words) => words.contains(key),
             Self::Watch(watched) => watched == key,
             Self::Exec(commands) => commands.iter().any(|words| words.contains(key)),
         }
@@ -186,8 +180,6 @@ struct Facts {
     moves: BTreeSet<Words>,
     /// By client and key.
     watches: BTreeMap<(usize, String), Watched>,
-    /// By request: how many parts of an [`Action::Count`] were taken, and their sum.
-    counts: BTreeMap<usize, (usize, i64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -204,16 +196,6 @@ impl World {
         match &step.action {
             Action::Read(words) | Action::Write(words) => {
                 self.after_command(words, step.reply.as_ref(), &step.keys)
-            }
-            Action::Count(words, parts) => {
-                let mut next = self.clone();
-                let reply = next.model.run(words, 0);
-                next.note_writes(words, &reply, &step.keys);
-                let (taken, sum) = next.facts.counts.entry(step.entry).or_default();
-                *taken += 1;
-                *sum += i64::from(reply == Reply::Integer(1));
-                let is_possible = *taken < *parts || fits(Reply::Integer(*sum));
-                Vec::from_iter(is_possible.then_some(next))
             }
             Action::Watch(key) => {
                 let mut next = self.clone();

@@ -17,6 +17,8 @@ impl Executor<'_> {
             && multi_key.uses() <= USES_MAX
             && multi_key.bytes() <= BYTES_MAX
             && (multi_key.is_read() || !self.skips_own())
+            // A plan does not pass this level on to a transaction.
+            && (multi_key.has_one_key() || self.read_level() != Level::Linearizable || !multi_key.seems_to_read())
             // What a script has read is tracked right after it.
             && !(multi_key.script().is_some() && self.tracks_reads())
             && !multi_key.keys.iter().any(|key| self.is_mergeable(key))
@@ -69,19 +71,6 @@ impl Executor<'_> {
                 multi_key.has_one_key() && !(has_messages && self.may_lock(&multi_key.keys[0]))
             })
             && !has_wide_command(queue);
-        // Of these, the parts may exceed a limit too, and then need plans of their own.
-        let may_split = |(kind, _): &(CommandKind, MultiKeyCommand)| {
-            matches!(
-                kind,
-                CommandKind::MGet | CommandKind::Publish | CommandKind::SPublish
-            )
-        };
-        if !is_single
-            && on_keys.iter().all(|multi_key| multi_key.is_read())
-            && commands.iter().any(may_split)
-        {
-            return false;
-        }
         let database = self.session.database();
         let in_database = Vec::from_iter(multi_keys().map(|multi_key| (database, multi_key)));
         if !is_single && self.has_leases_for(&in_database).await {

@@ -47,24 +47,22 @@ pub(super) fn run_local(
         DataCommand::MGet { keys } => return get_all(local, keys, stats, reply),
         DataCommand::Set { key, set: write } if write.value.len() < LARGE_BYTES => {
             let expires_at = write.expiry.map(|expiry| expiry.moment(now, local.lead()));
-            let outcome = set(local, first(key), write.value, expires_at, true)?;
+            let outcome = set(local, first(key), write.value, expires_at)?;
             (one(outcome), Shape::Ok)
         }
-        // These cannot stop halfway to wait for a transaction.
         DataCommand::MSet { pairs }
-            if pairs.len() <= KEYS_MAX && bytes < LARGE_BYTES && !local.may_have_locks() =>
+            if pairs.len() <= WRITTEN_KEYS_MAX && bytes <= VALUES_BYTES_MAX =>
         {
-            let pairs = pairs.iter();
-            let set = pairs.filter_map(|(key, value)| set(local, key.into(), value, None, false));
-            (set.collect(), Shape::Ok)
+            local.write_together(pairs.iter().map(|(key, value)| (key, Some(value))))?;
+            (one(Outcome::Written), Shape::Ok)
         }
-        DataCommand::Del { keys }
-            if keys.len() == 1 || (keys.len() <= KEYS_MAX && !local.may_have_locks()) =>
-        {
-            let deleted = keys
-                .distinct()
-                .map(|key| delete(local, key, keys.len() == 1));
-            (deleted.collect::<Option<_>>()?, Shape::Count)
+        DataCommand::Del { keys } if keys.len() == 1 => {
+            (one(delete(local, keys.iter().next()?)?), Shape::Count)
+        }
+        DataCommand::Del { keys } if keys.len() <= WRITTEN_KEYS_MAX => {
+            let deleted = local.write_together(keys.iter().map(|key| (key, None)))?;
+            reply.integer(deleted as i64);
+            return Some(true);
         }
         DataCommand::Exists { keys } if keys.len() <= KEYS_MAX => {
             let look = || Option::<Outcomes>::from_iter(keys.iter().map(|key| summary(local, key)));
@@ -77,7 +75,7 @@ pub(super) fn run_local(
             Needs::Value => return answer(local, key, update, now, stats, reply),
             Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now, local.lead())) {
                 // An expiry in the past deletes the key, as in Redis.
-                Some(at) if at <= now => (one(delete(local, key, true)?), Shape::Count),
+                Some(at) if at <= now => (one(delete(local, key)?), Shape::Count),
                 Some(at) => (one(expire(local, key, Some(at))?), Shape::Count),
                 None => (one(expire(local, key, None)?), Shape::Persisted),
             },
@@ -225,16 +223,13 @@ fn set(
     key: LocalKey<'_>,
     value: &[u8],
     expires_at: Option<Millis>,
-    may_wait: bool,
 ) -> Option<Outcome> {
-    let written = local
-        .write(key, Some(value), expires_at, may_wait)
-        .transpose()?;
+    let written = local.write(key, Some(value), expires_at).transpose()?;
     Some(written.map_or_else(refused, |_| Outcome::Written))
 }
 
-fn delete(local: &Local<'_>, key: &[u8], may_wait: bool) -> Option<Outcome> {
-    let deleted = local.write(key.into(), None, None, may_wait).transpose()?;
+fn delete(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
+    let deleted = local.write(key.into(), None, None).transpose()?;
     Some(deleted.map_or_else(refused, Outcome::Deleted))
 }
 
@@ -264,3 +259,5 @@ fn refused(refusal: Refusal) -> Outcome {
 /// The most keys of a command that runs directly on the store. They take about a tenth of a millisecond, without
 /// yielding.
 const KEYS_MAX: usize = 256;
+/// The same for `MSET` and `DEL`, which take a few milliseconds then. With locks they take far longer.
+const WRITTEN_KEYS_MAX: usize = 4_096;

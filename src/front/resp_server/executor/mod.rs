@@ -7,11 +7,13 @@ mod direct;
 mod fill;
 pub(crate) mod local;
 mod metering;
+mod multi;
 mod muting;
 pub(crate) mod prefetched;
 pub(crate) mod session;
 mod tracking;
 pub(crate) mod transaction;
+mod whole_writes;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -431,13 +433,12 @@ impl Executor<'_> {
                 key,
                 update: Update::Key(KeyUpdate::Object(query)),
             } if query.is_about_use() => Box::pin(self.run_usage(kind, key, query)).await,
+            command if self.is_whole_write(&command, bytes) => {
+                Box::pin(self.write_whole(kind, command, bytes)).await;
+            }
             command => {
-                let has_run = if self.must_be_atomic(&command, bytes) {
-                    Box::pin(self.run_atomically(kind, &command)).await
-                } else {
-                    self.is_own_write(&command)
-                        && Box::pin(self.run_own_write(kind, command.clone())).await
-                };
+                let has_run = self.is_own_write(&command)
+                    && Box::pin(self.run_own_write(kind, command.clone())).await;
                 if !has_run {
                     self.run_data(kind, command, bytes).await;
                 }
@@ -522,7 +523,12 @@ impl Executor<'_> {
         self.plan.end_wide(kind, &wide, first);
     }
 
-    async fn run_data(&mut self, kind: CommandKind, command: DataCommand<'_>, bytes: usize) {
+    pub(super) async fn run_data(
+        &mut self,
+        kind: CommandKind,
+        command: DataCommand<'_>,
+        bytes: usize,
+    ) {
         if self.is_strict() || (self.is_ordered && !(command.is_read() && self.plan.is_read_only()))
         {
             self.flush().await;

@@ -1,6 +1,6 @@
 //! Commands about their own connection.
 
-use super::{client, transaction};
+use super::{client, multi};
 use crate::resp_server::executor::Executor;
 use crate::resp_server::replies::replier::Replier;
 use crate::resp_server::state::session::{Next, Session};
@@ -92,7 +92,7 @@ impl Executor<'_> {
             }
             C::Watch(key) => {
                 let (session, out) = self.session_and_replier();
-                transaction::watch(key, session, shared, out).await
+                multi::watch(key, session, shared, out).await
             }
             C::Unwatch => {
                 self.session.take_watched();

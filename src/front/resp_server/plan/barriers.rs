@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use tracing::warn;
-
 use super::step::{KeyStep, Verb};
 use super::{Plan, Planned, Run};
 use crate::resp_server::clients::calls::CallStage;
@@ -95,11 +93,6 @@ impl Run<'_, '_> {
         if !is_exec {
             self.counters.tally.add(kinds[0], None);
         }
-        let is_too_large = replied.as_ref().is_ok_and(Reply::asks_for_parts)
-            || matches!(
-                replied,
-                Err(RequestError::Update(UpdateError::TooManyBytes(_)))
-            );
         self.output
             .hold(replied.as_ref().map_or_default(Reply::memory));
         match replied {
@@ -112,9 +105,6 @@ impl Run<'_, '_> {
                 for (kind, reply) in kinds.iter().zip(&replies) {
                     self.send_reply(*kind, reply).await;
                 }
-            }
-            _ if is_too_large && commands.iter().all(|(_, multi_key)| multi_key.is_read()) => {
-                self.read_in_parts(kinds, commands).await;
             }
             failed => {
                 self.output.calls.current = Some(CallStage::Running(CommandKind::Exec.into()));
@@ -151,25 +141,6 @@ impl Run<'_, '_> {
             Some(Outcome::Updated(reply)) => Ok(reply),
             Some(Outcome::Failed(error)) => Err(error),
             _ => Err(UpdateError::AnswerLost.into()),
-        }
-    }
-
-    /// Runs the reads of a transaction one by one, because their values do not fit into one transaction. No later
-    /// request has begun.
-    async fn read_in_parts(&mut self, kinds: &[CommandKind], commands: &Commands) {
-        self.coordinator.transactions().count_not_atomic();
-        warn!(
-            client = self.counters.client.address(),
-            why = "its values are too large",
-            "a transaction cannot be atomic and runs in parts: other clients may see it half done"
-        );
-        self.reply().array(commands.len());
-        for (kind, command) in kinds.iter().zip(commands) {
-            if self.output.closed().is_none() {
-                let replied = self.coordinator.execute(vec![command.clone()]).await;
-                self.send_reply(*kind, &only_reply(replied, Retry::NEVER))
-                    .await;
-            }
         }
     }
 

@@ -6,6 +6,7 @@ use super::step::Verb;
 use super::{Run, VALUES_BYTES_MAX};
 use crate::resp_server::buffers::output::Closed;
 use crate::resp_server::replies::{count_lookup, count_read, counts, encode_value};
+use quorate_core::model::Level;
 use quorate_net::LARGE_BYTES;
 use quorate_node::coordinator::{Action, Outcome, RequestError};
 use quorate_protocol::snapshot::Snapshot;
@@ -121,7 +122,13 @@ impl Run<'_, '_> {
         }
         let measured = Box::pin(self.measure(steps.start + count..steps.end)).await;
         let bytes = held.bytes + measured.map_err(|(place, error)| (count + place, error))?;
-        let bytes_max = HELD_BYTES_MAX.min(self.coordinator.memory().reply_bytes());
+        let mut bytes_max = self.coordinator.memory().reply_bytes();
+        let mut levels = self.steps[steps.clone()]
+            .iter()
+            .map(|step| step.level(self.buffer, self.levels).0);
+        if levels.all(|level| level != Level::Linearizable) {
+            bytes_max = bytes_max.min(HELD_BYTES_MAX);
+        }
         if bytes > bytes_max {
             return Ok(());
         }
@@ -194,7 +201,11 @@ impl Run<'_, '_> {
             };
             steps[place].with(action, buffer, levels)
         };
-        if self.coordinator.confirm(snapshot, &read, self.window).await {
+        if self
+            .coordinator
+            .confirm(snapshot, &read, self.window)
+            .await?
+        {
             return Ok(None);
         }
         *first = Vec::new();

@@ -102,6 +102,16 @@ impl ConnectionLevels {
         }
     }
 
+    /// Whether reads of any key are at this level.
+    pub(crate) fn may_read_at(&self, level: Level, rules: &LevelRules) -> bool {
+        let mut all = rules
+            .keyspaces
+            .iter()
+            .map(|(_, levels)| levels)
+            .chain([self.door]);
+        all.any(|levels| self.read.unwrap_or(levels.read) == level)
+    }
+
     /// The levels for requests on `key`.
     pub(crate) fn of(&self, key: &[u8], rules: &LevelRules) -> Levels {
         let levels = rules.of_keyspace(key).unwrap_or(self.door);

@@ -5,8 +5,10 @@
 use std::sync::Weak;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
+use super::batch::KEYS_TOGETHER_MAX;
 use super::large::LargeTurns;
 use crate::consensus::{Inner, UpdateError, Updater};
 use crate::context::NodeContext;
@@ -125,10 +127,12 @@ impl Updater {
 
     /// Deletes the stages of writes that are done, or will never be.
     pub(crate) async fn drop_stages(&self, writes: &[(Bytes, Write)]) {
-        for (_, write) in writes {
-            if let Write::Staged(staged) = write {
-                self.drop_stage(staged.stage.clone()).await;
-            }
+        for round in writes.chunks(KEYS_TOGETHER_MAX) {
+            let stages = round.iter().filter_map(|(_, write)| match write {
+                Write::Staged(staged) => Some(self.drop_stage(staged.stage.clone())),
+                _ => None,
+            });
+            join_all(stages).await;
         }
     }
 

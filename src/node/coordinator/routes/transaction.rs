@@ -37,7 +37,7 @@ pub(in crate::coordinator) async fn run(
             coordinator.execute(std::mem::take(commands)).await
         } else if let Some(script) = slot.request.action.script().cloned() {
             coordinator
-                .run_script(&slot.request.key, script)
+                .run_script(&slot.request, script)
                 .await
                 .map_err(RequestError::Update)
         } else {
@@ -161,7 +161,24 @@ impl Coordinator {
     /// # Errors
     /// If nothing was changed, or this is not known.
     pub fn run_commands(&self, together: Together) -> BoxFuture<'_, Result<Reply, RequestError>> {
-        Box::pin(async move { self.run_noting(together, &mut Footprint::default()).await })
+        self.run_at(Level::Quorum, together)
+    }
+
+    /// Like [`Self::run_commands`]. At level `linearizable`, no read of the commands uses a lease.
+    ///
+    /// # Errors
+    /// If nothing was changed, or this is not known.
+    pub fn run_at(
+        &self,
+        level: Level,
+        together: Together,
+    ) -> BoxFuture<'_, Result<Reply, RequestError>> {
+        Box::pin(async move {
+            let adjust = |work: &mut Work| work.is_linearizable = level == Level::Linearizable;
+            let (reply, _) = self.run_adjusted(together, adjust).await?;
+            self.0.count_update(&reply);
+            reply.map_err(RequestError::Update)
+        })
     }
 
     /// Executes commands as [`Self::run_commands`] does, and reports what they have touched.
@@ -286,11 +303,15 @@ impl Coordinator {
     }
 
     /// Runs a script that needs more than the key that it has named. It was admitted as an update, and must not wait for that again.
-    async fn run_script(&self, key: &[u8], script: Script) -> Result<Reply, UpdateError> {
-        let (work, _) = self.work(Together {
-            commands: vec![(Database::split(key).0, MultiKeyCommand::of_script(script))],
+    async fn run_script(&self, request: &Request, script: Script) -> Result<Reply, UpdateError> {
+        let (mut work, _) = self.work(Together {
+            commands: vec![(
+                Database::split(&request.key).0,
+                MultiKeyCommand::of_script(script),
+            )],
             watched: Vec::new(),
         });
+        work.is_linearizable = request.level == Level::Linearizable;
         Ok(match self.transact(work).await? {
             Reply::Array(replies) => replies.into_iter().next().unwrap_or(Reply::Nil),
             reply => reply,
