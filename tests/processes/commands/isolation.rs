@@ -164,7 +164,7 @@ fn a_node_that_is_alone_writes_and_deletes_keys_together() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_flush_and_the_writes_after_it_take_effect_together() {
-    let cluster = Deployed::own(&[]);
+    let cluster = Deployed::shared();
     let () = cluster.connect(0).set("rates", 1).unwrap();
     let reload = |_, client: &mut Connection| {
         for _ in 0..30 {

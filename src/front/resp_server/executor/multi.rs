@@ -42,9 +42,9 @@ struct Extent {
 
 /// How a queued request gets its reply.
 enum Place {
-    /// It runs by itself, after the transaction.
+    /// The request runs by itself, after the transaction.
     Apart,
-    /// It was executed in the transaction.
+    /// The request was executed in the transaction.
     Together,
     NotRun(Box<NotRun>),
 }
