@@ -12,7 +12,7 @@ use quorate_command::{
     ClusterQuery, Command, CommandError, DataCommand, Needs, Reply, RingCommand, SessionCommand,
     keys_in,
 };
-use quorate_core::model::Level;
+use quorate_core::model::{Level, lock};
 use quorate_core::resp::Args;
 
 /// The only shard.
@@ -22,19 +22,21 @@ struct Shard {
 }
 
 impl Shared {
-    /// Where clients in cluster mode are sent while this node cannot serve. It changes every second: some may be dead.
+    /// Where clients in cluster mode are sent while this node cannot serve. The other nodes [take turns](super::rotation).
     pub(super) fn refuge(&self) -> Option<Server> {
-        self.refuges().into_iter().next()
+        self.refuges(false).into_iter().next()
     }
 
-    /// The other nodes in cluster mode, if clients should leave this one.
-    fn refuges(&self) -> Vec<Server> {
+    /// The other nodes in cluster mode, if clients should leave this one. `redirects`: a client is sent to the first.
+    fn refuges(&self, redirects: bool) -> Vec<Server> {
         let offer = self.discovery.offer();
         let mut refuges = self.other_nodes(&offer);
         refuges.retain(|_| offer.is_leaving && self.config().topology.is_cluster);
-        let second = (self.env.clock.wall().0 / 1_000) as usize;
-        let first = second.checked_rem(refuges.len()).unwrap_or(0);
-        refuges.rotate_left(first);
+        if !refuges.is_empty() {
+            let turn = lock(&self.discovery.rotation).turn(self.env.clock.monotonic(), redirects);
+            let first = turn % refuges.len();
+            refuges.rotate_left(first);
+        }
         refuges
     }
 
@@ -72,7 +74,7 @@ impl Executor<'_> {
                 | Command::Session(_, SessionCommand::Subscribe(..))
         );
         if let Some(key) = unserved
-            && let Some(Server { host, port, .. }) = self.shared.refuge()
+            && let Some(Server { host, port, .. }) = self.shared.refuges(true).first()
         {
             *command = Err(CommandError::Moved(slot_of(key), format!("{host}:{port}")));
         }
@@ -144,7 +146,7 @@ impl Executor<'_> {
     }
 
     fn shard(&self) -> Shard {
-        let mut refuges = self.shared.refuges().into_iter();
+        let mut refuges = self.shared.refuges(false).into_iter();
         if let Some(primary) = refuges.next() {
             return Shard {
                 primary,

@@ -7,6 +7,7 @@
 mod choice;
 pub(super) mod cluster;
 mod other_nodes;
+mod rotation;
 pub(super) mod sentinel;
 mod switches;
 mod watch;
@@ -16,9 +17,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::other_nodes::{OfferedNode, OtherNodes};
+use self::rotation::Rotation;
 use self::switches::Follower;
 use super::Shared;
 use super::executor::Executor;
@@ -32,6 +34,7 @@ use quorate_node::state::pubsub::Channels;
 #[derive(Debug, Default)]
 pub(super) struct Discovery {
     other_nodes: Mutex<OtherNodes>,
+    rotation: Mutex<Rotation<Instant>>,
     /// The result of the last check.
     offer: tokio::sync::watch::Sender<Arc<Offer>>,
     /// Mirrors [`OtherNodes::is_shut_out`].
