@@ -1,11 +1,17 @@
 //! Tells the scripts that probably only read from those that write, without running them.
 
+use std::cell::LazyCell;
+
 use crate::{CommandKind, MultiKeyCommand, Script};
 
 impl Script {
     /// Whether the script names no command that writes or publishes where it calls one. Only a run can tell for certain.
     #[must_use]
     pub fn seems_to_read(&self) -> bool {
+        let may_store = LazyCell::new(|| {
+            let mut words = self.source.windows(STORE.len());
+            words.any(|word| word.eq_ignore_ascii_case(STORE))
+        });
         let names_write = |at: usize| {
             let rest = self.source[at + CALL.len()..].trim_ascii_start();
             let name = rest.get(1..).unwrap_or_default();
@@ -13,10 +19,7 @@ impl Script {
             matches!(rest, [b'"' | b'\'', ..])
                 && name.and_then(CommandKind::of).is_some_and(|kind| {
                     if kind == CommandKind::Sort {
-                        return self
-                            .source
-                            .windows(STORE.len())
-                            .any(|word| word.eq_ignore_ascii_case(STORE));
+                        return *may_store;
                     }
                     kind.is_write() || matches!(kind, CommandKind::Publish | CommandKind::SPublish)
                 })
