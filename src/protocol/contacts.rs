@@ -327,7 +327,7 @@ struct Peer<T> {
     watched_since: Option<T>,
     /// When the peer last replied to a call that shows its latency, and how long that took.
     last_answer: Option<(T, Duration)>,
-    /// The same for any call on keys.
+    /// When the peer last replied to any call on keys, and how long that took.
     last_reply: Option<(T, Duration)>,
     /// When the peer last replied after a pause.
     resumed_at: Option<T>,

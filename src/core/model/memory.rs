@@ -303,7 +303,7 @@ impl MemoryLimit {
     }
 
     /// Like [`Self::on_measured`], if what the records have freed since they had `untrimmed` bytes is about to be returned to the
-    /// system. That does not count as used, or each eviction would cause the next. Half of the spare memory is staked on it.
+    /// system. That does not count as used, or each eviction would cause the next. At most half of the spare memory is left out.
     pub fn on_measured_before_trim(&self, resident: u64, records: u64, untrimmed: u64) {
         let freed = untrimmed
             .saturating_sub(records)

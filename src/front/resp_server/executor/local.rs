@@ -259,5 +259,5 @@ fn refused(refusal: Refusal) -> Outcome {
 /// The most keys of a command that runs directly on the store. They take about a tenth of a millisecond, without
 /// yielding.
 const KEYS_MAX: usize = 256;
-/// The same for `MSET` and `DEL`, which take a few milliseconds then. With locks they take far longer.
+/// The most keys of an `MSET` or `DEL` that runs directly on the store. They take a few milliseconds, and far longer with locks.
 const WRITTEN_KEYS_MAX: usize = 4_096;
