@@ -86,6 +86,7 @@ impl Transactions {
         now: Millis,
         until: Instant,
     ) -> Result<Trial, UpdateError> {
+        self.await_witnesses(&work.watched).await;
         let mut states = Box::new(match basis {
             Basis::Stored(states) => states.clone(),
             Basis::Known(all, _) if !work.finds_keys => all.part(work.keys.keys().cloned(), now),

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::allowance::LargeTurn;
 use super::evaluation::{Basis, Effect};
@@ -14,6 +14,7 @@ use super::{KEYS_AT_ONCE, PAUSE, RetryReason, Transactions, not_applied};
 use crate::consensus::{PendingUpdate, UpdateError};
 use quorate_command::{Change, Reply, State, States};
 use quorate_core::model::{Database, KeyLock, Kind, LARGE_COLLECTION_BYTES, Millis, lock};
+use quorate_protocol::poll_hold;
 
 /// What one attempt at a snapshot has read.
 struct Found<'a> {
@@ -51,7 +52,19 @@ impl Transactions {
     pub(super) async fn is_outdated(&self, watched: &[WatchedKey]) -> Result<bool, UpdateError> {
         let keys = Vec::from_iter(watched.iter().map(|watched| watched.key.clone()));
         let mut both = watched.iter().zip(self.sightings(&keys).await?);
+        self.await_witnesses(watched).await;
         Ok(!both.all(|(watched, now)| watched.is_unchanged(now.seen)))
+    }
+
+    /// Gives the witnesses time to hear from homes that were silent. That takes the poll that is open, and one more.
+    pub(super) async fn await_witnesses(&self, watched: &[WatchedKey]) {
+        let mut end = None;
+        for witness in watched.iter().filter_map(|key| key.witness.as_ref()) {
+            let end = *end.get_or_insert_with(|| self.step_deadline() + 2 * poll_hold(true));
+            if timeout_at(end, witness.caught_up()).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Runs a transaction that only reads. `None`: it writes after all, or its keys change too often, so they must be locked.

@@ -16,6 +16,11 @@
 //! are reported too, and the watcher holds back its own replies until the unlock. Like a read, a registration waits for open
 //! recalls: otherwise a client could still read a cached value that is older than the base.
 //!
+//! # `WATCH`
+//!
+//! Only `EXEC` relies on these watches, and it reads or locks its keys first. So they outlast a long lock, and a silence too if
+//! the session survives it: `EXEC` then waits for the notices of that time.
+//!
 //! # Queues
 //!
 //! Nobody waits for these notices. A change that leaves a value wakes only the node whose client has waited longest. If that

@@ -11,7 +11,8 @@ use crate::lease::Uptime;
 use quorate_core::model::{Millis, NodeTag, Version};
 use quorate_core::wire::{WantedWatch, WatchEdits, WatchId, WatchNotice, WatchedState};
 
-/// The watches of one node. A *follower* `F` wants to know when one ends.
+/// The watches of one node. A *follower* `F` wants to know when one ends. One that is *patient* asks before it relies on its
+/// watch, so it can outlast a delay that a cache cannot.
 #[derive(Debug)]
 pub struct WatchTable<F> {
     entries: BTreeMap<WatchId, Box<Entry<F>>>,
@@ -19,6 +20,8 @@ pub struct WatchTable<F> {
     expiries: BTreeSet<(Millis, WatchId)>,
     /// The watches of caches whose keys are locked, and since when.
     locked: BTreeSet<(Uptime, WatchId)>,
+    /// The homes that have been silent and may still hold notices from that time, and whether the open poll is from afterwards.
+    behind: BTreeMap<NodeTag, bool>,
     ended: Vec<(Bytes, Vec<F>, WatchEnd)>,
     last_ticket: u64,
     bytes: usize,
@@ -64,6 +67,7 @@ impl<F> Default for WatchTable<F> {
             links: BTreeMap::new(),
             expiries: BTreeSet::new(),
             locked: BTreeSet::new(),
+            behind: BTreeMap::new(),
             ended: Vec::new(),
             last_ticket: 0,
             bytes: 0,
@@ -176,13 +180,50 @@ impl<F: PartialEq> WatchTable<F> {
     }
 
     /// Ends the watches of caches that the other homes do not cover.
-    pub fn on_silence(&mut self, is_silent: impl Fn(NodeTag) -> bool, ring: &WatchRing<'_>) {
+    pub fn on_silence(
+        &mut self,
+        is_silent: impl Fn(NodeTag) -> bool,
+        is_patient: impl Fn(&F) -> bool,
+        ring: &WatchRing<'_>,
+    ) {
+        let silent = self.links.keys().filter(|home| is_silent(**home));
+        self.behind.extend(silent.map(|home| (*home, false)));
         let uncovered = self.entries.iter().filter(|(id, entry)| {
             !id.is_queue && entry.reports.depends_on(&is_silent, ring.need())
         });
         for id in Vec::from_iter(uncovered.map(|(id, _)| *id)) {
-            self.end(id, WatchEnd::Other);
+            if let Some(entry) = self.take(id) {
+                self.dismiss(id, entry, WatchEnd::Other, &is_patient, ring);
+            }
         }
+    }
+
+    /// A poll is about to leave. Returns whether its session serves caches; `None`: that was given up.
+    pub fn on_poll(&mut self, home: NodeTag, round: u64, is_silent: bool) -> Option<bool> {
+        let has_caches = self.has_caches(home, round)?;
+        if let Some(is_new) = self.behind.get_mut(&home) {
+            *is_new = !is_silent;
+        }
+        Some(has_caches)
+    }
+
+    /// A poll has brought so many notices, which have been applied.
+    pub fn on_polled(&mut self, home: NodeTag, round: u64, notices: usize) {
+        if notices < KEYS_AT_ONCE
+            && self.has_caches(home, round).is_some()
+            && self.behind.get(&home) == Some(&true)
+        {
+            self.behind.remove(&home);
+        }
+    }
+
+    /// Whether a change that a watch has not heard of may be waiting at homes that have been silent.
+    #[must_use]
+    pub fn is_behind(&self, id: WatchId, ring: &WatchRing<'_>) -> bool {
+        let is_behind = |home| self.behind.contains_key(&home);
+        !self.behind.is_empty()
+            && (self.entries.get(&id))
+                .is_some_and(|entry| entry.reports.depends_on(is_behind, ring.need()))
     }
 
     /// The requests that are due. New watches come first, because clients wait for them.
@@ -280,8 +321,7 @@ impl<F: PartialEq> WatchTable<F> {
     }
 
     /// Whether a session serves caches. `None`: it was given up.
-    #[must_use]
-    pub fn has_caches(&self, home: NodeTag, round: u64) -> Option<bool> {
+    fn has_caches(&self, home: NodeTag, round: u64) -> Option<bool> {
         self.links
             .get(&home)
             .filter(|link| link.round == round)
@@ -299,6 +339,8 @@ impl<F: PartialEq> WatchTable<F> {
     /// Brings all watches in line with the ring, and ends those whose followers are gone.
     pub fn review(&mut self, ring: &WatchRing<'_>, is_there: impl Fn(&F) -> bool) {
         self.links.retain(|home, _| ring.reaches(*home));
+        let mut behind = self.behind.clone();
+        behind.retain(|home, _| self.links.contains_key(home));
         let is_valid = |links: &BTreeMap<NodeTag, Link>, id: WatchId, watch: &HomeWatch| {
             ring.homes(id.hash).contains(&watch.home)
                 && links
@@ -315,6 +357,10 @@ impl<F: PartialEq> WatchTable<F> {
                 || !entry.followers.iter().all(&is_there)
         });
         for id in Vec::from_iter(due.map(|(id, _)| *id)) {
+            // The notices that it waits for may be gone with their session.
+            if !id.is_queue && self.is_behind(id, ring) {
+                self.end(id, WatchEnd::Other);
+            }
             let Some(mut entry) = self.take(id) else {
                 continue;
             };
@@ -333,6 +379,7 @@ impl<F: PartialEq> WatchTable<F> {
                 self.put(id, entry, ring);
             }
         }
+        self.behind = behind;
     }
 
     /// Plans a [review](Self::review).
@@ -340,9 +387,9 @@ impl<F: PartialEq> WatchTable<F> {
         self.review_at.get_or_insert(now + REVIEW_AFTER);
     }
 
-    /// A database was flushed. As in Redis, that concerns all, except the followers of a missing key that `stay`. Watches without
+    /// A database was flushed. As in Redis, that concerns all, except the patient followers of a missing key. Watches without
     /// a base get one from afterwards.
-    pub fn on_flush(&mut self, cause: u64, stays: impl Fn(&F) -> bool, ring: &WatchRing<'_>) {
+    pub fn on_flush(&mut self, cause: u64, is_patient: impl Fn(&F) -> bool, ring: &WatchRing<'_>) {
         let begun = self.entries.iter().filter(|(_, entry)| {
             entry.reports.base.is_some()
                 || entry
@@ -352,17 +399,10 @@ impl<F: PartialEq> WatchTable<F> {
                     .any(|watch| watch.progress != HomeProgress::Asked)
         });
         for id in Vec::from_iter(begun.map(|(id, _)| *id)) {
-            let Some(mut entry) = self.take(id) else {
-                continue;
-            };
-            let why = WatchEnd::Everything(cause);
-            let is_missing = entry.reports.base.is_some_and(|base| base.kind.is_none());
-            if is_missing && entry.followers.iter().any(&stays) {
-                let others = entry.followers.extract_if(.., |follower| !stays(follower));
-                self.ended.push((entry.key.clone(), others.collect(), why));
-                self.put(id, entry, ring);
-            } else {
-                self.finish(id, *entry, why);
+            if let Some(entry) = self.take(id) {
+                let is_missing = entry.reports.base.is_some_and(|base| base.kind.is_none());
+                let stays = |follower: &F| is_missing && is_patient(follower);
+                self.dismiss(id, entry, WatchEnd::Everything(cause), stays, ring);
             }
         }
     }
@@ -370,6 +410,7 @@ impl<F: PartialEq> WatchTable<F> {
     /// Ends everything. Returns the homes with their rounds.
     pub fn end_all(&mut self) -> Vec<(NodeTag, u64)> {
         let links = std::mem::take(&mut self.links);
+        self.behind.clear();
         while let Some((&id, _)) = self.entries.first_key_value() {
             self.end(id, WatchEnd::Other);
         }
@@ -384,6 +425,7 @@ impl<F: PartialEq> WatchTable<F> {
         &mut self,
         ring: &WatchRing<'_>,
         is_there: impl Fn(&F) -> bool,
+        is_patient: impl Fn(&F) -> bool,
     ) -> Option<Duration> {
         while let Some(&(_, id)) = self.expiries.first().filter(|(at, _)| *at <= ring.clock) {
             self.end(id, WatchEnd::Other);
@@ -392,8 +434,10 @@ impl<F: PartialEq> WatchTable<F> {
             .locked
             .first()
             .filter(|(since, _)| *since + LOCKED_MAX <= ring.now)
+            && let Some(mut entry) = self.take(id)
         {
-            self.end(id, WatchEnd::Other);
+            entry.reports.locked_since = None;
+            self.dismiss(id, entry, WatchEnd::Other, &is_patient, ring);
         }
         if self.review_at.take_if(|at| *at <= ring.now).is_some() {
             self.review(ring, is_there);
@@ -497,6 +541,23 @@ impl<F: PartialEq> WatchTable<F> {
                 .extend(entry.reports.locked_since.map(|since| (since, id)));
         }
         self.entries.insert(id, entry);
+    }
+
+    /// Ends a watch for all followers but those that stay.
+    fn dismiss(
+        &mut self,
+        id: WatchId,
+        mut entry: Box<Entry<F>>,
+        why: WatchEnd,
+        stays: impl Fn(&F) -> bool,
+        ring: &WatchRing<'_>,
+    ) {
+        if !entry.followers.iter().any(&stays) {
+            return self.finish(id, *entry, why);
+        }
+        let others = entry.followers.extract_if(.., |follower| !stays(follower));
+        self.ended.push((entry.key.clone(), others.collect(), why));
+        self.put(id, entry, ring);
     }
 
     fn finish(&mut self, id: WatchId, entry: Entry<F>, why: WatchEnd) {

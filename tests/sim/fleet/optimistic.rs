@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::bystanders::with_ring;
 use crate::decisions::split;
@@ -119,5 +119,43 @@ fn a_node_that_was_cut_off_does_not_vouch_for_a_missing_key() {
         split(&ring.cluster(), &[node], false);
         sleep(5 * SECOND).await;
         assert_eq!(client.pipeline("MULTI;SET lock mine;EXEC").await[2], "nil");
+    });
+}
+
+#[test]
+fn a_pause_neither_aborts_nor_hides_a_change() {
+    with_ring(0, 3, &[], async |ring| {
+        let node = ring.proxies[0];
+        for (meanwhile, expected) in [("PING", "OK"), ("SET @ 1;FLUSHDB", "nil")] {
+            let mut client = ring.listen(node, &format!("WATCH {expected}")).await;
+            let pause = |is_paused| {
+                let cluster = ring.cluster();
+                let tag = cluster.nodes[node].id.tag();
+                cluster.network.set_paused(tag, is_paused);
+            };
+            pause(true);
+            sleep(SECOND / 2).await;
+            ring.must(0, &meanwhile.replace('@', expected)).await;
+            pause(false);
+            let replies = client.pipeline("MULTI;SET other 1;EXEC").await;
+            assert_eq!(replies[2], expected);
+        }
+    });
+}
+
+#[test]
+fn a_transaction_is_not_aborted_by_its_own_long_locks() {
+    with_ring(0, 3, &[], async |ring| {
+        let node = ring.proxies[0];
+        let mut client = ring.listen(node, "WATCH k0").await;
+        let tag = ring.cluster().nodes[node].id.tag();
+        let slow = Duration::from_millis(50);
+        ring.cluster().network.set_slow(tag, slow);
+        let counts = String::from_iter((0..4_000).map(|key| format!("INCR k{key};")));
+        let begun = Instant::now();
+        let replies = client.pipeline(&format!("MULTI;{counts}EXEC")).await;
+        assert!(replies[4_001].starts_with('1'), "{}", replies[4_001]);
+        // Locking takes half of that.
+        assert!(begun.elapsed() > 6 * SECOND, "{:?}", begun.elapsed());
     });
 }

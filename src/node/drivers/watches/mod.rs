@@ -84,14 +84,27 @@ impl Watching {
         waits_since: Option<u64>,
         follower: &Arc<dyn Follower>,
     ) -> Vec<Option<WatchedState>> {
+        let hash = keys
+            .first()
+            .map_or_default(|key| self.node.hasher.hash(key));
+        self.change(|table, _| table.make_room(hash, self.watches().bytes_max()));
+        let mut states = Vec::with_capacity(keys.len());
+        for some in keys.chunks(KEYS_AT_ONCE) {
+            states.extend(self.register(some, waits_since, follower).await);
+        }
+        states
+    }
+
+    async fn register(
+        &self,
+        keys: &[Bytes],
+        waits_since: Option<u64>,
+        follower: &Arc<dyn Follower>,
+    ) -> Vec<Option<WatchedState>> {
         let watches = self.watches();
         let weak = WeakFollower::of(follower);
         let ids = Vec::from_iter(keys.iter().map(|key| self.id(key, waits_since.is_some())));
         self.change(|table, ring| {
-            table.make_room(
-                ids.first().map_or_default(|id| id.hash),
-                watches.bytes_max(),
-            );
             for (id, key) in ids.iter().zip(keys) {
                 table.follow(*id, key, waits_since, WeakFollower::of(follower), ring);
             }
@@ -142,7 +155,7 @@ impl Watching {
         if *known != flushes {
             *known = flushes;
             self.watches().with_table(self.clock(), |table, ring| {
-                table.on_flush(cause, WeakFollower::outlasts_flushes, ring);
+                table.on_flush(cause, WeakFollower::is_patient, ring);
             });
             self.watches().prefixes.deliver_everything(cause);
             self.watches().wake.notify_one();
@@ -167,7 +180,7 @@ impl Watching {
             }
             let (due, calls) = watches.with_table(self.clock(), |table, ring| {
                 (
-                    table.tick(ring, WeakFollower::is_there),
+                    table.tick(ring, WeakFollower::is_there, WeakFollower::is_patient),
                     table.take_calls(ring.clock),
                 )
             });
@@ -218,7 +231,7 @@ impl Watching {
     async fn poll(self: &Arc<Self>, home: NodeTag, round: u64, session: u64) {
         let watches = self.watches();
         let mut taken = 0;
-        while let Some(has_caches) = watches.table(|table| table.has_caches(home, round))
+        while let Some(has_caches) = self.begin_poll(home, round)
             && let Some(WatchReply::Notices(notices)) = self
                 .ask(
                     home,
@@ -234,9 +247,19 @@ impl Watching {
             } else if watches.table(WatchTable::is_empty) {
                 break;
             }
+            watches.with_table(self.clock(), |table, _| {
+                table.on_polled(home, round, notices.len());
+            });
         }
         self.change(|table, ring| table.on_lost(home, round, ring));
         self.end_session(home, round);
+    }
+
+    /// Returns whether the session serves caches. `None`: it was given up.
+    fn begin_poll(&self, home: NodeTag, round: u64) -> Option<bool> {
+        self.watches().with_table(self.clock(), |table, _| {
+            table.on_poll(home, round, self.is_silent(home))
+        })
     }
 
     fn end_session(self: &Arc<Self>, home: NodeTag, round: u64) {
@@ -299,3 +322,6 @@ impl Watching {
         self.node.clock.read(self.node.env.clock.wall()).millis()
     }
 }
+
+/// So many keys are registered within the time of one request, also on a busy machine.
+const KEYS_AT_ONCE: usize = 1_024;

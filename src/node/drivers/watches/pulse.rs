@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::time::sleep;
 
 use super::Watching;
+use crate::state::watches::WeakFollower;
 use quorate_core::model::{NodeTag, lock};
 use quorate_core::wire::call;
 use quorate_net::Lane;
@@ -27,7 +28,9 @@ impl Watching {
                 let has_new_silence = lock(&self.pulse).tick(now);
                 if has_new_silence {
                     let is_silent = |home| self.is_silent(home);
-                    self.change(|table, ring| table.on_silence(is_silent, ring));
+                    self.change(|table, ring| {
+                        table.on_silence(is_silent, WeakFollower::is_patient, ring)
+                    });
                     self.check_feeds();
                 }
                 let due = lock(&self.pulse).due();

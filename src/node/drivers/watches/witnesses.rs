@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::Watching;
 use crate::state::watches::{Follower, WatchEnd, WeakFollower};
@@ -17,8 +18,7 @@ struct Lookout;
 impl Follower for Lookout {
     fn ended(&self, _: &Bytes, _: WatchEnd) {}
 
-    /// As in Redis, a flush does not change a key that is missing.
-    fn outlasts_flushes(&self) -> bool {
+    fn is_patient(&self) -> bool {
         true
     }
 }
@@ -63,11 +63,33 @@ impl Watching {
     }
 }
 
+impl KeyWitness {
+    fn is_behind(&self) -> bool {
+        let id = self.watching.id(&self.key, false);
+        let watches = self.watching.watches();
+        let clock = self.watching.clock();
+        watches.table(|table| watches.with_ring(clock, |ring| table.is_behind(id, ring)))
+    }
+}
+
 impl Witness for KeyWitness {
+    fn caught_up(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            loop {
+                let changed = self.watching.watches().changed.notified();
+                if !self.is_behind() {
+                    return;
+                }
+                changed.await;
+            }
+        })
+    }
+
     fn has_seen_nothing(&self) -> bool {
         let content = self.watching.content(&self.key, &self.lookout);
         // A write and a delete that were decided together change nothing but the version.
         content.is_ok_and(|content| content.is_none() || self.first.contains(&content))
+            && !self.is_behind()
     }
 }
 

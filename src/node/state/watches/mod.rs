@@ -26,8 +26,8 @@ pub trait Follower: Send + Sync {
     /// Called on any thread, and perhaps under the lock of the key. It must not wait, or use the store, leases or watches.
     fn ended(&self, key: &Bytes, why: WatchEnd);
 
-    /// Whether the follower goes on following a missing key after a flush.
-    fn outlasts_flushes(&self) -> bool {
+    /// Whether the follower outlasts long locks, silent homes, and the flush of a missing key: see [`WatchTable`].
+    fn is_patient(&self) -> bool {
         false
     }
 }
@@ -44,10 +44,10 @@ impl WeakFollower {
         self.0.strong_count() > 0
     }
 
-    pub(crate) fn outlasts_flushes(&self) -> bool {
+    pub(crate) fn is_patient(&self) -> bool {
         self.0
             .upgrade()
-            .is_some_and(|follower| follower.outlasts_flushes())
+            .is_some_and(|follower| follower.is_patient())
     }
 
     pub(crate) fn ended(&self, key: &Bytes, why: WatchEnd) {
