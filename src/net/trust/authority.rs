@@ -13,6 +13,7 @@ use rustls::pki_types::ServerName;
 use thiserror::Error;
 
 use super::certificate::{CertificateFacts, Subject, utc_text};
+use super::crypto::new_key;
 use super::identity::{Identity, IdentityError, Role, SCHEME, check_cluster, parse_certificate};
 use super::pem_files::{self, Existing, PemFileError, Readers};
 use quorate_core::model::Millis;
@@ -131,7 +132,7 @@ impl CertificateAuthority {
         // It can sign certificates of members, but not of further authorities.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let cert_pem = params.self_signed(&key)?.pem();
         Ok(Self {
             cluster: cluster.to_owned(),
@@ -223,7 +224,7 @@ impl CertificateAuthority {
             ],
             Role::Client | Role::Admin => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(IssuedCertificate {
             identity: identity.clone(),
             not_after,

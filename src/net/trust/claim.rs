@@ -4,9 +4,10 @@
 //! (RFC 8446, 4.4.2), and signs the whole chain with the key of the first. So each side knows the other's name when the
 //! handshake ends, without another round trip. The claim's own key and signature mean nothing.
 
-use rcgen::{CertificateParams, DnType, KeyPair, SanType};
+use rcgen::{CertificateParams, DnType, SanType};
 use rustls::pki_types::CertificateDer;
 
+use super::crypto::new_key;
 use super::identity::{Identity, IdentityError};
 
 /// The claim to be this node.
@@ -17,7 +18,7 @@ pub(super) fn claim(node: &Identity) -> Result<CertificateDer<'static>, rcgen::E
         .distinguished_name
         .push(DnType::CommonName, "Quorate name claim");
     params.subject_alt_names = vec![SanType::URI(node.to_string().try_into()?)];
-    Ok(params.self_signed(&KeyPair::generate()?)?.into())
+    Ok(params.self_signed(&new_key()?)?.into())
 }
 
 /// Who has presented a chain that TLS has verified. It is never a prefix. Parses at most two certificates.
