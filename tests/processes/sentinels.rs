@@ -123,15 +123,19 @@ impl Applications {
             return None;
         };
         let start = |kind: &&'static str| {
-            let mut command = if kind.contains("ioredis") || *kind == "node-redis" {
-                let mut node = Command::new("node");
-                node.arg("target/clients/sentinels.mjs");
-                node
+            // node-redis computes for a tenth of a second per connection, and a move takes up to eight. Beside the nodes of
+            // other tests, its outage would mostly be its wait for a processor.
+            let mut command = Command::new("nice");
+            command.arg(if *kind == "node-redis" {
+                "-n-10"
             } else {
-                let mut python = Command::new(&python);
-                python.arg("tests/clients/sentinels.py");
-                python
-            };
+                "-n0"
+            });
+            if kind.contains("ioredis") || *kind == "node-redis" {
+                command.args(["node", "target/clients/sentinels.mjs"]);
+            } else {
+                command.arg(&python).arg("tests/clients/sentinels.py");
+            }
             command.arg(kind).args(&hosts.sentinels);
             let mut process = command
                 .stdin(Stdio::piped())
