@@ -14,7 +14,19 @@ $queue = new Illuminate\Queue\RedisQueue($redis, 'backlog');
 $queue->setContainer($container);
 
 pcntl_alarm(300);
-foreach (range(1, 5_000) as $number) {
+// Most of the backlog is loaded in bulk, with Laravel's payloads.
+$payloads = fn (array $numbers, string $padding): array => array_map(
+    fn (int $number): string => $this->createPayload('Note', 'queues:backlog', str_pad("$number", 2_000, $padding)),
+    $numbers,
+);
+$loader = client(0);
+foreach (array_chunk(range(1, 4_800), 200) as $numbers) {
+    $loader->rPush('queues:backlog', ...$payloads->call($queue, $numbers, '.'));
+    $loader->rPush('queues:backlog:notify', ...array_fill(0, count($numbers), 1));
+    $due = array_map(fn (string $payload): array => [time() - 60, $payload], $payloads->call($queue, $numbers, '-'));
+    $loader->zAdd('queues:backlog:delayed', ...array_merge(...$due));
+}
+foreach (range(4_801, 5_000) as $number) {
     $queue->push('Note', str_pad("$number", 2_000, '.'));
     $queue->later(-60, 'Note', str_pad("$number", 2_000, '-'));
 }
