@@ -423,6 +423,8 @@ pub(crate) fn with_runtime<T: Send + 'static>(
     let runner = std::thread::Builder::new().stack_size(4 << 20);
     let running = runner.spawn(move || {
         seed_this_thread(seed);
+        // As a node's threads do. The few blocks that each seed loses are worth the time.
+        quorate::env::reuse_freed_blocks();
         note_panics();
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_time().start_paused(true);

@@ -20,7 +20,7 @@ pub struct MemoryBoard(Arc<Mutex<BTreeMap<NodeId, Notice>>>);
 
 #[derive(Debug, Clone, Default)]
 struct Notice {
-    load: Option<Load>,
+    load: Option<Arc<Load>>,
     digest_set: Option<Arc<DigestSet>>,
 }
 
@@ -37,7 +37,7 @@ pub struct MemoryDirectory {
     is_connected: Box<dyn Fn(NodeTag) -> bool + Send + Sync>,
     filter: Box<dyn Fn(DigestSets) -> DigestSets + Send + Sync>,
     /// The last known loads of the other nodes, which may be unreachable by now.
-    known: Mutex<BTreeMap<NodeId, Load>>,
+    known: Mutex<BTreeMap<NodeId, Arc<Load>>>,
 }
 
 impl MemoryDirectory {
@@ -101,7 +101,7 @@ impl Directory for MemoryDirectory {
 
     fn publish_load(&self, load: Load) {
         let mut notices = lock(&self.board.0);
-        notices.entry(self.own.clone()).or_default().load = Some(load);
+        notices.entry(self.own.clone()).or_default().load = Some(Arc::new(load));
     }
 
     fn loads(&self) -> BTreeMap<NodeId, Load> {
@@ -114,7 +114,10 @@ impl Directory for MemoryDirectory {
                 known.insert(id, load);
             }
         }
-        known.clone()
+        let known = known.iter();
+        known
+            .map(|(id, load)| (id.clone(), Load::clone(load)))
+            .collect()
     }
 
     fn absences(&self) -> BTreeMap<NodeId, Absence> {
