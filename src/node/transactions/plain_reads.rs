@@ -32,6 +32,8 @@ pub(super) struct PlainReads<'a> {
     reader: &'a dyn PlainReader,
     keys: Vec<Bytes>,
     snapshot: Snapshot,
+    /// The reads so far are known to show one moment.
+    is_confirmed: bool,
 }
 
 impl<'a> PlainReads<'a> {
@@ -40,6 +42,7 @@ impl<'a> PlainReads<'a> {
             reader,
             keys: Vec::new(),
             snapshot: Snapshot::default(),
+            is_confirmed: false,
         }
     }
 
@@ -60,6 +63,7 @@ impl<'a> PlainReads<'a> {
         &mut self,
         keys: Vec<Bytes>,
     ) -> Result<Vec<Option<Reply>>, UpdateError> {
+        self.is_confirmed = false;
         let found = self.reader.read(&keys).await?;
         let note = |(key, found): (Bytes, Option<(Reply, Observation)>)| {
             let (reply, observation) = found?;
@@ -77,13 +81,17 @@ impl<'a> PlainReads<'a> {
     /// The caller has read a key by itself, and will check at the end that it has not changed. The moment must come after this.
     pub(super) const fn on_other_read(&mut self) {
         if !self.keys.is_empty() {
+            self.is_confirmed = false;
             self.snapshot.add_unobserved();
         }
     }
 
     /// Whether all these keys had their states at one moment.
-    pub(super) async fn are_whole(&self) -> Result<bool, UpdateError> {
-        self.reader.is_whole(&self.snapshot, &self.keys).await
+    pub(super) async fn are_whole(&mut self) -> Result<bool, UpdateError> {
+        if !self.is_confirmed {
+            self.is_confirmed = self.reader.is_whole(&self.snapshot, &self.keys).await?;
+        }
+        Ok(self.is_confirmed)
     }
 }
 

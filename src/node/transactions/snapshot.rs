@@ -1,5 +1,6 @@
 //! Reads without locks: snapshots of several keys, and the versions for `WATCH`.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -23,6 +24,15 @@ struct Found<'a> {
     /// The versions of the keys that were read through their proposers.
     seen: Vec<WatchedKey>,
     bytes: usize,
+}
+
+/// What earlier attempts have learned. It shortens the time in which no key may change.
+#[derive(Default)]
+struct Earlier {
+    /// They have probably found all keys, so the reads are confirmed before the commands run.
+    has_failed: bool,
+    /// The keys whose values stay on their homes. If these are read first, the other keys need no second read.
+    large: BTreeSet<Bytes>,
 }
 
 impl Transactions {
@@ -77,8 +87,12 @@ impl Transactions {
         let turn = LargeTurn::new();
         let clock = &self.0.node.env.clock;
         let end = clock.monotonic() + self.0.node.timeout;
+        let mut earlier = Earlier::default();
         for tries in 1..=SNAPSHOTS_MAX {
-            match self.snapshot(work, reader, until, &turn).await {
+            match self
+                .snapshot(work, reader, &mut earlier, until, &turn)
+                .await
+            {
                 Ok(reply) => return Ok(reply),
                 Err(RetryReason::TooLarge(result)) => return result.map(Some),
                 Err(RetryReason::Unavailable(_, error) | RetryReason::Failed(error)) => {
@@ -92,6 +106,7 @@ impl Transactions {
                     | RetryReason::TermOver,
                 ) => {}
             }
+            earlier.has_failed = true;
             self.0.stats.repeated.fetch_add(1, Ordering::Relaxed);
             // The more keys there are, the longer their locks would hold up writers.
             let more = work.keys.len() / (2 * KEYS_AT_ONCE);
@@ -109,6 +124,7 @@ impl Transactions {
         &self,
         work: &mut Work,
         reader: &dyn PlainReader,
+        earlier: &mut Earlier,
         until: Instant,
         turn: &LargeTurn,
     ) -> Result<Option<Reply>, RetryReason> {
@@ -121,11 +137,14 @@ impl Transactions {
         // Answers about remote values hold for one time.
         let mut asked_at = None;
         let (replies, trial) = loop {
-            Box::pin(self.read_unread(work, &mut found, turn)).await?;
+            Box::pin(self.read_unread(work, &mut found, &mut earlier.large, turn)).await?;
             let states = &mut found.states;
             let now = asked_at
                 .take()
                 .unwrap_or_else(|| self.0.updater.expiry_time());
+            if earlier.has_failed && !found.plain.are_whole().await? {
+                return Err(RetryReason::Conflict);
+            }
             let mut trial = self
                 .evaluate(work, Basis::Known(states, &[]), now, until)
                 .await?;
@@ -147,7 +166,9 @@ impl Transactions {
                 Effect::Outgrown => asked_at = Some(now),
             }
         };
-        let Found { plain, seen, .. } = found;
+        let Found {
+            mut plain, seen, ..
+        } = found;
         let is_torn = seen.len() + plain.len() > 1
             && (!plain.are_whole().await? || self.is_outdated(&seen).await?);
         if is_torn {
@@ -162,19 +183,20 @@ impl Transactions {
         &self,
         work: &Work,
         found: &mut Found<'_>,
+        large: &mut BTreeSet<Bytes>,
         turn: &LargeTurn,
     ) -> Result<(), RetryReason> {
         let unread = work
             .keys
             .iter()
             .filter(|(key, _)| found.states.of(key).is_none());
-        let unread = Vec::from_iter(unread.map(|(key, need)| (key.clone(), *need)));
-        let is_plain = PlainReads::suit(work, &self.0.node);
-        for round in unread.chunks(if is_plain {
-            2 * KEYS_AT_ONCE
-        } else {
-            KEYS_AT_ONCE
-        }) {
+        let are_plain = PlainReads::suit(work, &self.0.node);
+        let (later, first): (Vec<_>, Vec<_>) = unread
+            .map(|(key, need)| (key.clone(), *need))
+            .partition(|(key, _)| are_plain && !large.contains(key));
+        let first = first.chunks(KEYS_AT_ONCE).map(|round| (round, false));
+        let later = later.chunks(2 * KEYS_AT_ONCE).map(|round| (round, true));
+        for (round, is_plain) in Vec::from_iter(first.chain(later)) {
             let is_lazy = self.room_for_copies(found.bytes, turn) == 0;
             let mut replies = vec![None; round.len()];
             if is_plain && !is_lazy {
@@ -195,6 +217,7 @@ impl Transactions {
                 let reply = reply
                     .or_else(|| others.next())
                     .ok_or(UpdateError::Unanswered)?;
+                large.extend((!is_lazy && reply.omitted().is_some()).then(|| key.clone()));
                 let room = self.room_for_copies(found.bytes, turn);
                 let state = self.state_of(key, *need, reply, None, room).await?;
                 found.bytes += key.len() + state.copied_bytes();
