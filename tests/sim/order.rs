@@ -1,14 +1,17 @@
 //! Commands on several keys beside writers: the reads of a pipeline keep their order, and each command and `MULTI` is whole.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::bystanders::with_ring;
+use crate::cluster::{Memory, now};
 use crate::costs::repeated;
-use crate::deployed::Deployed;
+use crate::decisions::split;
+use crate::deployed::{Deployed, SECOND};
 
 #[test]
 fn reads_keep_their_order_and_show_one_moment() {
@@ -90,6 +93,84 @@ fn a_transaction_with_several_mergeable_keys_is_refused_whole() {
             let replies = ring.exchange(0, &format!("MULTI;{commands};EXEC")).await;
             let found = replies.unwrap().pop().unwrap();
             assert!(found.contains(reply), "{commands}: {found}");
+        }
+    });
+}
+
+#[test]
+fn a_proxy_that_fails_within_a_command_leaves_nothing_mixed_or_locked() {
+    interrupt(0, 5);
+}
+
+#[test]
+#[ignore = "slow: many rounds"]
+fn so_does_one_that_fails_at_any_moment_among_nodes_of_two_releases() {
+    interrupt(5, 1);
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    Kill,
+    Pause,
+    Cut,
+}
+
+impl Fault {
+    fn set(self, ring: &Deployed, node: usize, is_on: bool) {
+        let mut cluster = ring.cluster_mut();
+        match self {
+            Self::Kill if is_on => cluster.kill(node),
+            Self::Kill => cluster.start_node(node, &Memory::Kept),
+            Self::Pause => cluster.network.set_paused(cluster.tag(node), is_on),
+            Self::Cut => split(&cluster, &[node], is_on),
+        }
+    }
+}
+
+/// Lets a proxy fail at moments `step_ms` apart, from the start of an `MSET` or a `DEL` to its end.
+fn interrupt(seed: u64, step_ms: usize) {
+    with_ring(seed, 5, &[], async move |ring| {
+        ring.set_delay(1);
+        let [proxy, other] = ring.proxies;
+        let keys = repeated("m#", 0..KEYS, " ");
+        let mset = |value: &str| format!("MSET {}", repeated(&format!("m# {value}"), 0..KEYS, " "));
+        let value = async |node| {
+            let reads = format!("{};MGET {keys}", repeated("GET m#", 0..KEYS, ";"));
+            let found = ring.exchange(node, &reads).await.unwrap().join(" ");
+            let found = Vec::from_iter(found.split(' '));
+            assert_eq!(found, [found[0]; 2 * KEYS], "n{node}");
+            found[0].to_owned()
+        };
+        for fault in [Fault::Kill, Fault::Pause, Fault::Cut] {
+            let mut shown = BTreeSet::new();
+            for (round, ms) in (0..=15).step_by(step_ms).enumerate() {
+                ring.must(0, &mset("old")).await;
+                let (command, new) =
+                    [(mset("new"), "new"), (format!("DEL {keys}"), "nil")][round % 2].clone();
+                let fail = async {
+                    sleep(Duration::from_millis(ms)).await;
+                    fault.set(&ring, proxy, true);
+                    sleep(SECOND / 10).await;
+                    let meanwhile = value(other).await;
+                    fault.set(&ring, proxy, false);
+                    meanwhile
+                };
+                let (reply, meanwhile) = tokio::join!(biased; ring.send(proxy, &command), fail);
+                ring.settle().await.unwrap();
+                sleep(2 * SECOND).await;
+                let begun = now();
+                let last = value(1).await;
+                let case = format!("{fault:?} after {ms} ms: {reply}, {meanwhile}, {last}");
+                assert!(now() < begun + SECOND / 10, "{case}");
+                let may_be_old = meanwhile == "old" && reply.starts_with('-');
+                assert!(last == new || (last == "old" && may_be_old), "{case}");
+                shown.insert(meanwhile == new);
+            }
+            assert_eq!(
+                shown.len(),
+                2,
+                "{fault:?} always came early, or always late"
+            );
         }
     });
 }
