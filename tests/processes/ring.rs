@@ -1,6 +1,7 @@
 //! Nodes that join the ring, leave it and are removed, while clients go on.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
 use redis::Commands;
@@ -618,7 +619,8 @@ fn a_zone_is_lost_and_removed() {
 #[test]
 #[ignore = "slow: real processes"]
 fn most_nodes_come_back_without_their_votes() {
-    let mut cluster = Cluster::start(3, &["w=3"]);
+    // Any other ring gives up the last copy, and admits them by itself within seconds: tests/sim/stand_ins/forgotten.rs.
+    let mut cluster = Cluster::start(3, &["w=3", "sloppy=true"]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     fill(&cluster);
     [1, 2].into_iter().for_each(|node| cluster.kill(node));
@@ -632,6 +634,7 @@ fn most_nodes_come_back_without_their_votes() {
             .0
             .contains("the ring cannot change: node-1, node-2")
     });
+    std::thread::sleep(Duration::from_secs(4));
     let (text, is_done) = cluster.ask(0, &["ring", "remove", "--force"]);
     assert!(is_done, "{text}");
     cluster.join(1);
