@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::bystanders::with_ring;
+use crate::cluster::now;
 use crate::decisions::split;
 use crate::deployed::{Deployed, SECOND};
 
@@ -152,10 +153,10 @@ fn a_transaction_is_not_aborted_by_its_own_long_locks() {
         let slow = Duration::from_millis(50);
         ring.cluster().network.set_slow(tag, slow);
         let counts = String::from_iter((0..4_000).map(|key| format!("INCR k{key};")));
-        let begun = Instant::now();
+        let begun = now();
         let replies = client.pipeline(&format!("MULTI;{counts}EXEC")).await;
         assert!(replies[4_001].starts_with('1'), "{}", replies[4_001]);
         // Locking takes half of that.
-        assert!(begun.elapsed() > 6 * SECOND, "{:?}", begun.elapsed());
+        assert!(now() - begun > 6 * SECOND, "{:?}", now() - begun);
     });
 }

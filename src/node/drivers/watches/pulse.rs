@@ -29,7 +29,7 @@ impl Watching {
                 if has_new_silence {
                     let is_silent = |home| self.is_silent(home);
                     self.change(|table, ring| {
-                        table.on_silence(is_silent, WeakFollower::is_patient, ring)
+                        table.on_silence(is_silent, WeakFollower::is_patient, ring);
                     });
                     self.check_feeds();
                 }
