@@ -29,7 +29,7 @@ struct Found<'a> {
 /// What earlier attempts have learned. It shortens the time in which no key may change.
 #[derive(Default)]
 struct Earlier {
-    /// They have probably found all keys, so the reads are confirmed before the commands run.
+    /// After a failed attempt all keys are probably known, so the reads are confirmed before the commands run.
     has_failed: bool,
     /// The keys whose values stay on their homes. If these are read first, the other keys need no second read.
     large: BTreeSet<Bytes>,
