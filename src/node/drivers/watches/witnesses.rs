@@ -86,10 +86,13 @@ impl Witness for KeyWitness {
     }
 
     fn has_seen_nothing(&self) -> bool {
+        // First, because another thread may apply the missing notices between the two looks.
+        if self.is_behind() {
+            return false;
+        }
         let content = self.watching.content(&self.key, &self.lookout);
         // A write and a delete that were decided together change nothing but the version.
         content.is_ok_and(|content| content.is_none() || self.first.contains(&content))
-            && !self.is_behind()
     }
 }
 
