@@ -634,6 +634,7 @@ fn most_nodes_come_back_without_their_votes() {
             .0
             .contains("the ring cannot change: node-1, node-2")
     });
+    // Longer than any other ring would wait.
     std::thread::sleep(Duration::from_secs(4));
     let (text, is_done) = cluster.ask(0, &["ring", "remove", "--force"]);
     assert!(is_done, "{text}");

@@ -123,7 +123,7 @@ impl Applications {
             return None;
         };
         let start = |kind: &&'static str| {
-            // node-redis computes for a tenth of a second per connection, and a move takes up to eight. Beside the nodes of
+            // node-redis computes for a tenth of a second per connection, and a move takes several. Beside the nodes of
             // other tests, its outage would mostly be its wait for a processor.
             let mut command = Command::new("nice");
             command.arg(if *kind == "node-redis" {

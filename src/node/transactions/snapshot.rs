@@ -66,7 +66,7 @@ impl Transactions {
         Ok(!both.all(|(watched, now)| watched.is_unchanged(now.seen)))
     }
 
-    /// Gives the witnesses time to hear from homes that were silent. That takes the poll that is open, and one more.
+    /// Gives the witnesses time to receive the notices of homes that were silent. That takes the poll that is open, and one more.
     pub(super) async fn await_witnesses(&self, watched: &[WatchedKey]) {
         let mut end = None;
         for witness in watched.iter().filter_map(|key| key.witness.as_ref()) {

@@ -134,7 +134,7 @@ pub struct WatchedKey {
 
 /// Follows a key from the time of its `WATCH`.
 pub(crate) trait Witness: fmt::Debug + Send + Sync {
-    /// Resolves when the witness has heard of all changes so far, or has given up.
+    /// Resolves when the witness has received the notices of all changes so far, or has given up.
     fn caught_up(&self) -> BoxFuture<'_, ()>;
 
     /// Whether the key is certain not to have changed so far. Must not be called under the lock of a key in the store.

@@ -217,7 +217,7 @@ impl<F: PartialEq> WatchTable<F> {
         }
     }
 
-    /// Whether a change that a watch has not heard of may be waiting at homes that have been silent.
+    /// Whether homes that have been silent may still hold a notice for a watch.
     #[must_use]
     pub fn is_behind(&self, id: WatchId, ring: &WatchRing<'_>) -> bool {
         let is_behind = |home| self.behind.contains_key(&home);
