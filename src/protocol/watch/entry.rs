@@ -107,6 +107,26 @@ impl Reports {
         self.homes[place].progress = HomeProgress::Reported(Box::new(state));
     }
 
+    /// Drops a home that reports a write which is sent once, if the others still cover the watch. No majority has taken that
+    /// write so far, and it may never take effect. Returns the state of that home.
+    pub(super) fn take_undecided(
+        &mut self,
+        notice: &WatchNotice,
+        need: usize,
+    ) -> Option<WatchedState> {
+        let place = self.place(notice.ticket)?;
+        let (base, state) = self.base.zip(notice.state)?;
+        let is_undecided = notice.is_last
+            && state.stamp.value.is_sent_once()
+            && state.stamp > base.stamp
+            && !base.is_like(state);
+        let covers = self.homes[place].progress == HomeProgress::Covers;
+        (is_undecided && self.is_covered(need + usize::from(covers))).then(|| {
+            self.homes.remove(place);
+            state
+        })
+    }
+
     /// Returns whether its home must be asked again.
     pub(super) fn on_notice(
         &mut self,

@@ -19,7 +19,8 @@
 //! # `WATCH`
 //!
 //! Only `EXEC` relies on these watches, and it reads or locks its keys first. So they outlast a long lock, and a silence too if
-//! the session survives it: `EXEC` then waits for the notices of that time.
+//! the session survives it: `EXEC` then waits for the notices of that time. A needless end would be a wrong reply, so they
+//! also outlast a plain write that only a minority has taken.
 //!
 //! # Queues
 //!

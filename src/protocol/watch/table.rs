@@ -302,10 +302,20 @@ impl<F: PartialEq> WatchTable<F> {
     }
 
     /// A home has sent a notice. One that arrives twice does no harm.
-    pub fn on_notice(&mut self, notice: &WatchNotice, ring: &WatchRing<'_>) {
+    pub fn on_notice(
+        &mut self,
+        notice: &WatchNotice,
+        is_patient: impl Fn(&F) -> bool,
+        ring: &WatchRing<'_>,
+    ) {
         let Some(mut entry) = self.take(notice.id) else {
             return;
         };
+        if entry.followers.iter().any(&is_patient)
+            && let Some(state) = entry.reports.take_undecided(notice, ring.need())
+        {
+            return self.dismiss(notice.id, entry, WatchEnd::Changed(state), is_patient, ring);
+        }
         match entry.reports.on_notice(notice, ring) {
             Ok(false) => {}
             Ok(true) => self.ask(notice.id, &mut entry.reports, ring),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::time::sleep;
 
 use crate::bystanders::with_ring;
@@ -158,5 +158,30 @@ fn a_transaction_is_not_aborted_by_its_own_long_locks() {
         assert!(replies[4_001].starts_with('1'), "{}", replies[4_001]);
         // Locking takes half of that.
         assert!(now() - begun > 6 * SECOND, "{:?}", now() - begun);
+    });
+}
+
+/// Regression test: `EXEC` replied nil, and a later read still missed the key.
+#[test]
+fn a_write_that_has_reached_only_one_home_is_no_change() {
+    with_ring(0, 3, &[], async |ring| {
+        let [watcher, writer] = ring.proxies;
+        let homes = ring.places("seat");
+        let delay = |from, to| {
+            let cluster = ring.cluster();
+            let (from, to) = (cluster.tag(from), cluster.tag(to));
+            cluster.network.set_delay(from, to, SECOND / 4);
+        };
+        let mut client = ring.listen(watcher, "WATCH seat").await;
+        sleep(SECOND / 10).await;
+        homes[1..3].iter().for_each(|home| delay(writer, *home));
+        let transact = async {
+            sleep(SECOND / 50).await;
+            delay(watcher, homes[0]);
+            let ran = client.pipeline("MULTI;PING;EXEC").await.remove(2);
+            (ran, ring.send(watcher, "EXISTS seat").await)
+        };
+        let (_, (ran, exists)) = join(ring.send(writer, "SET seat 1"), transact).await;
+        assert_eq!([ran, exists], ["PONG", "0"]);
     });
 }

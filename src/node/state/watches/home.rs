@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use super::Watches;
+use super::{Watches, WeakFollower};
 use quorate_core::model::{HashedKey, NodeTag, Summary, lock};
 use quorate_core::wire::{ChangedKey, PrefixPosition, WatchNotice, WatchedState};
 use quorate_protocol::{ALL_KEYS, SESSION_AT_HOME, Uptime, WatchHost, poll_hold};
@@ -96,7 +96,7 @@ impl Watches {
             notices
                 .iter()
                 .flatten()
-                .for_each(|notice| table.on_notice(notice, ring));
+                .for_each(|notice| table.on_notice(notice, WeakFollower::is_patient, ring));
         });
         self.wake.notify_one();
     }
