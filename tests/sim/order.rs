@@ -24,7 +24,7 @@ fn reads_keep_their_order_and_show_one_moment() {
 #[test]
 #[ignore = "slow: many seeds"]
 fn reads_keep_their_order_with_long_values_and_in_all_rings() {
-    for seed in crate::seeds::series(9) {
+    for seed in support::scale::part_of(crate::seeds::series(9), 3) {
         race(
             seed,
             3 + (seed % 3) as u8,

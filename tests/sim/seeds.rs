@@ -4,6 +4,7 @@
 //! tokio wakes them in a random order. That order depends on the entropy of the thread, which comes from the
 //! seed (see `entropy`), and on the number of runtimes that the process has started before.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::process::Command;
 use std::sync::Mutex;
@@ -88,19 +89,18 @@ impl Family {
     /// Runs seeds on all processors, and some of them twice. Stops at the first failure.
     pub(crate) fn run_all<T: Serialize + DeserializeOwned + Send>(
         self,
-        seeds: Range<u64>,
+        seeds: impl Iterator<Item = u64>,
         run: impl Fn(u64) -> Result<T, String> + Sync,
     ) -> Vec<T> {
-        let next = AtomicU64::new(seeds.start);
+        let left = Mutex::new(VecDeque::from_iter(seeds));
         let results = Mutex::new(Vec::new());
         let run_next = || {
             loop {
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= seeds.end {
+                let Some(seed) = left.lock().unwrap().pop_front() else {
                     return;
-                }
+                };
                 let result = self.run(seed, &run).unwrap_or_else(|why| {
-                    next.store(seeds.end, Ordering::Relaxed);
+                    left.lock().unwrap().clear();
                     panic!("seed {seed}: {why}\n{}", self.replay(seed))
                 });
                 // One without gossip and one with it.

@@ -15,13 +15,14 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use quorate::app::copy_patience;
 use quorate::env::SeededRng;
+use support::scale::{part_of, share};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Memory, now};
 use crate::deployed::{Deployed, SECOND};
 use crate::run::run_seed_with;
 use crate::seeds::{Family, series};
-use crate::share;
+use crate::share::SHARES;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
@@ -344,18 +345,15 @@ fn restarts_that_do_not_wait_for_each_other_lose_nothing() {
 #[ignore = "slow: many seeds"]
 fn in_no_order_and_at_no_spacing_is_a_stop_worse_than_a_kill() {
     let count = seed_of(0, PAUSES_MS.len() as u64 + 1, 0);
-    let seeds = match share::own() {
-        Some(own) => share::of_seeds(count, own),
-        None => series(count),
-    };
-    let kept = Family::Stops.run_all(seeds, run);
+    let seeds = share().map_or_else(|| series(count), |_| 0..count);
+    let kept = Family::Stops.run_all(part_of(seeds, SHARES), run);
     let helped = kept
         .iter()
         .filter(|kept| kept.first() > kept.last())
         .count();
     // In a share, all schedules may be of a kind in which a stop cannot help.
     assert!(
-        share::own().is_some() || helped > kept.len() / 4,
+        share().is_some() || helped > kept.len() / 4,
         "stops have kept more than kills in {helped} of {}",
         kept.len()
     );

@@ -6,6 +6,7 @@ mod downtime;
 mod work;
 
 use futures_util::future::join3;
+use support::scale::part_of;
 use tokio::time::sleep;
 
 use self::work::Work;
@@ -262,7 +263,8 @@ fn a_proxy_that_outlives_the_only_member_splits_no_transaction() {
 #[test]
 #[ignore = "slow: many seeds"]
 fn no_crash_loses_more_than_a_second_or_splits_a_transaction() {
-    let counts = Family::Crashes.run_all(series(24), run);
+    // A number of parts that gives each of them rings of several sizes.
+    let counts = Family::Crashes.run_all(part_of(series(24), 5), run);
     assert!(
         counts.iter().all(|(acknowledged, _)| *acknowledged > 100),
         "{counts:?}"

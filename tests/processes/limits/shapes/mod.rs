@@ -5,6 +5,7 @@
 mod request;
 mod table;
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +14,7 @@ use std::time::Duration;
 use quorate::env::{Clock, SeededRng, SystemClock};
 use redis::Connection;
 use support::resp::encode;
-use support::scale::scaled;
+use support::scale::{part_of, scaled};
 use support::{Cluster, FEW_PARTITIONS};
 
 use self::request::{BUSY_KEY, KEY, Sizes, Wrapper, pick};
@@ -25,8 +26,7 @@ const MEMORY_MIB: u64 = 160;
 const PEAK_PERCENT: u64 = 105;
 #[test]
 fn each_command_has_a_shape() {
-    let names = FAMILIES.iter().flat_map(|family| lines(family.shapes));
-    let names = Vec::from_iter(names.map(|shape| name_of(shape).to_lowercase()));
+    let names = Vec::from_iter(names().into_iter().map(str::to_lowercase));
     let all = quorate::command::commands().map(|facts| facts.name);
     let missing = Vec::from_iter(all.filter(|name| !names.iter().any(|other| other == name)));
     assert_eq!(missing, [""; 0]);
@@ -35,7 +35,8 @@ fn each_command_has_a_shape() {
 #[test]
 #[ignore = "slow: real processes"]
 fn no_shape_takes_a_node_past_its_memory() {
-    run_seeds([0], &[false], None);
+    let names = Vec::from_iter(part_of(names(), 6)).join(" ");
+    run_seeds([0], &[false], Some(&names));
 }
 
 /// Regression test: eviction began only after these had taken the node to 1.15 times its limit.
@@ -439,6 +440,12 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.split(';')
         .map(str::trim)
         .filter(|line| !line.is_empty())
+}
+
+/// The commands that have shapes.
+fn names() -> BTreeSet<&'static str> {
+    let shapes = FAMILIES.iter().flat_map(|family| lines(family.shapes));
+    shapes.map(name_of).collect()
 }
 
 fn name_of(shape: &str) -> &str {
