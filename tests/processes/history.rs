@@ -7,9 +7,7 @@ use std::time::Duration;
 use quorate::Client;
 use quorate::env::SeededRng;
 use redis::{Commands, RedisResult};
-use support::checker::{
-    ABSENT, Kind, NEVER, Operation, Violation, check_linearizable, check_regular,
-};
+use support::checker::{ABSENT, Kind, NEVER, Operation, Violation, check_linearizable};
 use support::{
     Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, connect, eventually, faketime_library,
     signal, skipped,
@@ -206,7 +204,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-fn holds_under_faults(level: &str, check: Check) {
+fn holds_under_faults(level: &str) {
     let resp_level = format!("resp_level={level}");
     let mut cluster = Cluster::start_for_load(3, &[&resp_level, FEW_PARTITIONS, QUICK_RESTART]);
     (0..3).for_each(|node| until_complete(&cluster, node));
@@ -233,19 +231,19 @@ fn holds_under_faults(level: &str, check: Check) {
         let read = |name: &str, value| on_connection(&mut connection, name, value);
         history.operate(100, key, false, read).unwrap();
     }
-    history.check(level, check);
+    history.check(level, check_linearizable);
 }
 
 #[test]
 #[ignore = "slow: real processes"]
 fn linearizable_holds_while_real_nodes_are_killed_stopped_and_have_wrong_clocks() {
-    holds_under_faults("linearizable", check_linearizable);
+    holds_under_faults("linearizable");
 }
 
 #[test]
 #[ignore = "slow: real processes"]
 fn quorum_holds_while_real_nodes_are_killed_stopped_and_have_wrong_clocks() {
-    holds_under_faults("quorum", check_regular);
+    holds_under_faults("quorum");
 }
 
 pub(crate) const KEYS: usize = 3;
