@@ -446,7 +446,7 @@ fn peer_server(
     );
     server.set_restart(Arc::clone(&status.restart));
     server.set_proposer(status.coordinator.updater().proposer().clone());
-    Arc::new(server)
+    server
 }
 
 impl Node {

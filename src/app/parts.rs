@@ -262,7 +262,6 @@ fn level_rules(settings: &Settings) -> LevelRules {
             .iter()
             .map(|keyspace| (&keyspace.prefix, keyspace.setting))
             .collect(),
-        strict_order: settings.pipeline_order == config::PipelineOrder::Strict,
         sloppy: settings.sloppy,
         sloppy_keyspaces: sloppy_keyspaces(settings),
     }

@@ -96,7 +96,8 @@ impl Error {
                 | UpdateError::Locked
                 | UpdateError::Unanswered,
             ) => Self::Unavailable(error.to_string()),
-            RequestError::Overloaded
+            RequestError::AfterFailure(_)
+            | RequestError::Overloaded
             | RequestError::Update(UpdateError::Busy | UpdateError::Overloaded) => Self::Busy,
             RequestError::Merge(_)
             | RequestError::TooLong(_)

@@ -34,7 +34,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 42] = [
+pub(super) const RELOADABLE: [&str; 41] = [
     "notify_keyspace_events",
     "zone",
     "fallback_zone",
@@ -46,7 +46,6 @@ pub(super) const RELOADABLE: [&str; 42] = [
     "resp_level",
     "resp_socket_level",
     "keyspace_levels",
-    "pipeline_order",
     "sloppy",
     "keyspace_sloppy",
     "keyspace_local",

@@ -35,6 +35,5 @@ pub use secret::Secret;
 pub use settings::{Settings, TlsFiles};
 pub use source::Sources;
 pub use value::{
-    ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder,
-    Replies, ValueLimit,
+    ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, Replies, ValueLimit,
 };

@@ -15,8 +15,8 @@ use super::secret::Secret;
 use super::source::Given;
 use super::table::{Check, explain, is_default, read, settings};
 use super::value::{
-    ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder,
-    Replies, Value, ValueLimit,
+    ClusterMode, HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, Replies, Value,
+    ValueLimit,
 };
 use quorate_command::EventClasses;
 use quorate_core::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
@@ -100,11 +100,6 @@ settings! {
         /// Consistency levels by key prefix. They replace `resp_level` and `resp_socket_level`, but
         /// not what a client sets with QUORATE LEVEL. The longest matching prefix applies.
         pub keyspace_levels: Vec<PrefixRule<Levels>> = [], like ["lock:=linearizable", "seen:=one/quorum"];
-
-        /// The order of pipelined commands on different keys. "barriers": they run together, but SET,
-        /// DEL, a push or ZADD waits for earlier writes of other kinds. "strict": each command waits
-        /// for the one before it, as in Redis, which costs at least one round trip per command.
-        pub pipeline_order: PipelineOrder = "barriers", like "strict";
 
         /// What becomes of concurrent writes, by key prefix. "newest" (the default): the newest one
         /// wins. "siblings": all are kept until a client merges them. "counter", "set": the nodes

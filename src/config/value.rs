@@ -85,15 +85,6 @@ impl Replies {
     }
 }
 
-/// The order in which pipelined commands on different keys take effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PipelineOrder {
-    /// Only writes that commonly announce others wait for them.
-    Barriers,
-    /// Each command waits for the one before it.
-    Strict,
-}
-
 /// How the log is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogFormat {
@@ -282,7 +273,7 @@ one_of_words! {
     OnLoss = "\"wait\" or \"continue\"" { "wait" => Wait, "continue" => Continue }
     OnShutdown = "\"stay\" or \"leave\"" { "stay" => Stay, "leave" => Leave }
     Persist = "\"log\", \"shutdown\" or \"off\"" { "log" => Log, "shutdown" => Shutdown, "off" => Off }
-    PipelineOrder = "\"barriers\" or \"strict\"" { "barriers" => Barriers, "strict" => Strict }
+
     Role = "\"member\" or \"proxy\"" { "member" => Member, "proxy" => Proxy }
 }
 

@@ -194,7 +194,8 @@ impl NodeContext {
             && !self.full_homes.has_unsaved()
             && Liveness::<Instant>::is_alone(self.self_tag, view);
         let service = self.service.as_deref()?;
-        (is_alone && service.replica.seals.count() == 0).then_some(service)
+        let replica = &service.replica;
+        (is_alone && replica.seals.count() == 0 && !replica.has_pins()).then_some(service)
     }
 
     /// Who answers in this ring now.

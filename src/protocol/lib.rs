@@ -6,6 +6,7 @@
 
 mod admission;
 mod agreement;
+pub mod batch;
 mod busy_keys;
 mod caspaxos;
 mod contacts;

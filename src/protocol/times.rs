@@ -41,6 +41,27 @@ pub fn owner_patience(round_trip: Duration, timeout: Duration) -> Duration {
     (10 * round_trip).max(OWNER_PATIENCE).min(timeout / 2)
 }
 
+/// For how long a request waits on a home for the pins of a batch, whose homes have this [`owner_patience`]. That is four round
+/// trips or more.
+#[must_use]
+pub fn parked_for(patience: Duration) -> Duration {
+    patience * 2 / 5
+}
+
+/// After how long the coordinator of a batch stops waiting for a majority. Until its homes recover the batch, it can take back
+/// their votes without the decision record, which may be among what it cannot reach.
+#[must_use]
+pub fn batch_round_max(patience: Duration) -> Duration {
+    patience / 2
+}
+
+/// How much longer a coordinator waits for all homes, if a majority has replied in this time. Then it takes the decision record,
+/// which costs one or two round trips.
+#[must_use]
+pub fn unanimity_grace(took: Duration) -> Duration {
+    (2 * took).max(2 * SLOW_MIN)
+}
+
 /// For how long a sign of life of a transaction counts. One that has run for long has more to lose, and one that was
 /// aborted before may be slow.
 pub fn heartbeat_lasts(patience: Duration, age: Duration, aborts: u32) -> Duration {
@@ -60,6 +81,11 @@ pub fn is_far(round_trip: Duration, others: impl FnOnce() -> Vec<Duration>) -> b
 /// The longest round trip between nodes that the defaults are made for. A holder of leases that is further away always counts
 /// as slow.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(45);
+/// A pin of this age goes into the write log. With the interval of the log, that is less than a cut reaches back.
+pub const PIN_SAVED_AFTER: Duration = Duration::from_millis(150);
+/// The longest that a coordinator can make a home wait before it recovers a batch.
+pub const PIN_PATIENCE_MAX: Duration = Duration::from_secs(2);
+
 /// The least time for which others wait for a silent transaction.
 const OWNER_PATIENCE: Duration = Duration::from_millis(150);
 /// With the time that others need to end a transaction, this is the longest that a lost node may stall them.

@@ -38,7 +38,7 @@ impl Store {
         self.groups
             .ungated
             .iter()
-            .map(|group| group.promises.bytes() as u64)
+            .map(|group| (group.promises.bytes() + group.pins.bytes()) as u64)
             .sum()
     }
 

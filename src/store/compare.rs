@@ -75,6 +75,7 @@ impl Store {
         }
         group.digests.advance(epoch);
         group.promises.expire(now);
+        group.pins.shrink();
         // Freeing is not urgent: groups take turns, so that not all are scanned at once.
         let is_turn = (epoch.0 + u64::from(number)).is_multiple_of(FREE_EPOCHS);
         let expired_by = Millis(now.0.saturating_sub(EXPIRED_KEPT_MS));

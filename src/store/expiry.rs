@@ -56,9 +56,14 @@ impl Store {
             due,
             digests,
             promises,
+            pins,
             total,
             ..
         } = &mut *group;
+        if let Some(pin) = pins.of(key.hash) {
+            let by = Stamp::fresh(pin.ballot.max(expiry.version));
+            return ExpiryChange::Superseded { by };
+        }
         if let Some(ballot) = promises.of(key.hash)
             && expiry.version < ballot
         {

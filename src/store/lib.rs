@@ -52,12 +52,14 @@ use hashbrown::hash_table::Entry;
 use packed::Packed;
 use slab::{Slab, SlabPlace, Slot};
 
+use self::acceptor::pins::Pins;
 use self::acceptor::promises::Promises;
 use self::catalog::Catalog;
 use self::changes::ChangeLog;
 use self::packed::Layout;
 use self::purge::{Churn, Purges};
 use self::slab::Arrival;
+pub use acceptor::pins::{Pin, Unpinnable};
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use batch::Batch;
 pub use compare::{Rolled, Scrubbed, States};
@@ -115,6 +117,8 @@ pub struct Store {
     longest: AtomicU64,
     /// Whether a transaction may have locked some key.
     has_locked: AtomicBool,
+    /// How many keys are pinned.
+    pins: AtomicU64,
     /// Whether the store has ever held anything but strings.
     has_collections: AtomicBool,
     evictions: EvictionStats,
@@ -178,6 +182,7 @@ impl Store {
             bytes: AtomicU64::new(0),
             longest: AtomicU64::new(0),
             has_locked: AtomicBool::new(false),
+            pins: AtomicU64::new(0),
             has_collections: AtomicBool::new(false),
             evictions: EvictionStats::default(),
             exempt: Exempt::default(),
@@ -372,6 +377,11 @@ impl Store {
         now: Millis,
     ) -> Applied {
         let summary = |group: &Group| self.find_in(group, key).map(|packed| packed.summary());
+        if let Some(ballot) = group.pins.keeps_out(key.hash, &arriving)
+            && summary(group).is_none_or(|held| held.stamp < arriving.record.stamp())
+        {
+            return Applied::Promised { ballot };
+        }
         self.note_kind(arriving.record.kind);
         let watched = self.comparer().map(|observer| (observer, summary(group)));
         let applied = self.write_in(group, key, arriving, now);
@@ -862,6 +872,7 @@ struct Group {
     /// There may be tombstones that are old enough to be purged.
     has_aged: bool,
     promises: Promises,
+    pins: Pins,
     /// The share of its records in the counters. It is needed because a damaged record does not show
     /// what it was.
     total: Held,
@@ -886,6 +897,7 @@ impl Group {
             digests: Digests::new(epoch),
             has_aged: false,
             promises: Promises::default(),
+            pins: Pins::default(),
             total: Held::default(),
             longest: 0,
             evictions: None,

@@ -58,10 +58,11 @@ impl Store {
         show(found.filter(|found| !self.flushes.covers(key.bytes, found.held.stamp)))
     }
 
-    /// The stamp of the record with this key hash. `None` also if it is mergeable, or if several keys have the hash.
+    /// The stamp of the record with this key hash. `None` also if it is mergeable or pinned, or if several keys have the hash.
     #[must_use]
     pub fn stamp_by_hash(&self, key_hash: u64) -> Option<Stamp> {
         let group = self.groups.get(&group_of(self.partition_of(key_hash)))?;
+        group.pins.of(key_hash).is_none().then_some(())?;
         let mut found = group
             .table
             .iter_hash(table_hash(key_hash))
@@ -120,9 +121,12 @@ impl Store {
             table,
             slab,
             settled_in,
+            pins,
             ..
         } = &mut *group;
-        let Some(era) = era() else { return };
+        let Some(era) = pins.of(key_hash).is_none().then(era).flatten() else {
+            return;
+        };
         if std::mem::replace(settled_in, era) != era {
             table.iter_mut().for_each(|slot| slot.set_settled(false));
         }

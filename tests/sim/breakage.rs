@@ -267,6 +267,62 @@ pub(crate) enum Breakage {
     LoanCopiedFromOne,
     /// A home that has restarted as a keeper counts as having the old records.
     KeeperCountsAsHome,
+    /// A key takes the pins of two batches.
+    SharedPins,
+    /// The pin of one home counts as a majority.
+    OnePin,
+    /// A batch builds on a record that only a minority holds.
+    NewestBase,
+    /// A home answers reads of a pinned key.
+    ReadPastPin,
+    /// A home takes plain writes of a pinned key.
+    WritePastPin,
+    /// A home votes on updates of a pinned key.
+    UpdatePastPin,
+    /// A pin recalls nothing.
+    PinKeepsLeases,
+    /// A coordinator does not wait for the recalls of its pins.
+    EarlyDecision,
+    /// Keys that a batch only reads may change before all its pins are there.
+    EarlyReads,
+    /// The version of a batch ignores what its homes hold.
+    OwnClock,
+    /// A batch that has read its keys is committed by a majority, without its decision record.
+    NoDecision,
+    /// So is one that only sets keys.
+    MajorityCommits,
+    /// A home votes for a version below the one that it holds.
+    OldOffer,
+    /// A coordinator drops its pins although a home may still commit them.
+    GiveUpSilently,
+    /// A decision record serves the next batch before the last one is stored.
+    EarlyReuse,
+    /// A home drops the pins of a silent coordinator.
+    PinExpires,
+    /// A home aborts a batch without the decision record.
+    NoAbort,
+    /// A home proposes to abort without a poll.
+    AbortUnasked,
+    /// A home that has answered a poll with no still votes yes.
+    NoSeal,
+    /// A home commits a batch before the recalls of its pins have closed.
+    RecoverEarly,
+    /// A home that has restarted answers polls with no.
+    AmnesiaVotes,
+    /// A home that copies a partition does not wait for its pins.
+    SyncPastPin,
+    /// Leased keys are not looked up again after the moment of their reads.
+    OneLookup,
+    /// Each answer counts as old.
+    NoAge,
+    /// The age of an answer is that of its version.
+    AgeByVersion,
+    /// A key grows old while a recall of it is open.
+    AgeIgnoresRecalls,
+    /// Reads with two young keys count as whole if the others have not changed.
+    TwoYoung,
+    /// A pipeline goes on writing after a write has failed.
+    GoOnAfterFailure,
     /// A commit ignores that its term is closed.
     CommitAfterClose,
     /// To close a term erases its writes.
@@ -393,6 +449,38 @@ impl Breakage {
         Self::OneCopyEndsLoan,
         Self::LoanCopiedFromOne,
         Self::KeeperCountsAsHome,
+    ];
+
+    /// Breakages of batches and of the order of reads, which are patches too.
+    pub(crate) const OF_BATCHES: [Self; 28] = [
+        Self::SharedPins,
+        Self::OnePin,
+        Self::NewestBase,
+        Self::ReadPastPin,
+        Self::WritePastPin,
+        Self::UpdatePastPin,
+        Self::PinKeepsLeases,
+        Self::EarlyDecision,
+        Self::EarlyReads,
+        Self::OwnClock,
+        Self::NoDecision,
+        Self::MajorityCommits,
+        Self::OldOffer,
+        Self::GiveUpSilently,
+        Self::EarlyReuse,
+        Self::PinExpires,
+        Self::NoAbort,
+        Self::AbortUnasked,
+        Self::NoSeal,
+        Self::RecoverEarly,
+        Self::AmnesiaVotes,
+        Self::SyncPastPin,
+        Self::OneLookup,
+        Self::NoAge,
+        Self::AgeByVersion,
+        Self::AgeIgnoresRecalls,
+        Self::TwoYoung,
+        Self::GoOnAfterFailure,
     ];
 
     /// Breakages of standing grants.

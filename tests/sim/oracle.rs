@@ -67,6 +67,28 @@ fn real_time_and_the_order_of_a_pipeline_count() {
 }
 
 #[test]
+fn a_pipeline_keeps_its_order_on_different_keys() {
+    let written = [
+        "0 0 8 SET a 1 = +OK|",
+        "0 0 9 SET b 1 = +OK|",
+        "1 1 2 GET b = $1|1|",
+    ];
+    check(&written, "1 1 3 GET a = $1|1|", "1 1 3 GET a = _|");
+    let unanswered = [
+        "0 0 8 SET a 1 = ",
+        "0 0 9 SET b 1 = ",
+        "1 1 2 GET b = $1|1|",
+    ];
+    check(&unanswered, "1 1 3 GET a = $1|1|", "1 1 3 GET a = _|");
+    let crossed = [
+        "0 0 8 SET a 1 = +OK|",
+        "0 0 9 GET b = _|",
+        "1 1 6 SET b 1 = +OK|",
+    ];
+    check(&crossed, "1 1 7 GET a = $1|1|", "1 1 7 GET a = _|");
+}
+
+#[test]
 fn wrong_counts_and_lost_ttls_are_found() {
     let deleted = ["0 0 1 SET a 1 = +OK|", "0 2 5 DEL a = :0|"];
     check(&deleted, "1 3 4 DEL a b = :1|", "1 3 4 DEL a b = :0|");

@@ -19,6 +19,7 @@ use crate::run::run_seed_with;
 use crate::scenario::Variant;
 use crate::seeds::{Family, series};
 use crate::world::full;
+use crate::world::mishaps::Mishaps;
 use crate::world::network::{Weather, spawn};
 use support::oracle::{Client, Mix, Round, Sets, Table, Tally, race};
 
@@ -27,6 +28,16 @@ use support::oracle::{Client, Mix, Round, Sets, Table, Tally, race};
 fn racing_commands_take_effect_in_one_order() {
     let seeds = series(SEEDS);
     let tallies = Family::Races.run_all(seeds.clone(), |seed| run(seed, Variant::Usual));
+    let total: Tally = tallies.into_iter().sum();
+    println!("seeds {seeds:?}, {total}");
+    assert!(total.rounds > 0);
+}
+
+#[test]
+#[ignore = "slow: many seeds"]
+fn batches_take_effect_in_one_order_whatever_fails() {
+    let seeds = series(BATCH_SEEDS);
+    let tallies = Family::Batches.run_all(seeds.clone(), |seed| run_batches(seed, Variant::Usual));
     let total: Tally = tallies.into_iter().sum();
     println!("seeds {seeds:?}, {total}");
     assert!(total.rounds > 0);
@@ -71,6 +82,8 @@ enum Condition {
     Split,
     /// Nodes join and leave. A request may fail, because a node cannot fetch a ring that an oracle has decided.
     RingChanges,
+    /// Nodes keep pausing, dying and being cut off for moments. Any request may fail.
+    Failing,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -93,6 +106,8 @@ struct Setting {
     notifies: bool,
     /// A full node may not evict. If memory is not limited, large values can hardly grow instead.
     has_limits: bool,
+    /// If there are any, any request may fail.
+    mishaps: Option<Mishaps>,
 }
 
 impl Setting {
@@ -122,6 +137,7 @@ impl Setting {
             stragglers: [0.0, 0.1][draw(2)],
             notifies: draw(5) == 0,
             has_limits: draw(3) == 0,
+            mishaps: None,
         };
         if variant == Variant::Usual {
             return drawn;
@@ -140,6 +156,29 @@ impl Setting {
         }
     }
 
+    /// A third of the seeds keep the condition that they have in `Races`.
+    fn of_batches(seed: u64, variant: Variant) -> Self {
+        let rng = SeededRng::from_seed(seed ^ 0x6261_7463);
+        let drawn = Self::of(seed, Variant::Usual);
+        let usual = Self {
+            mix: Mix::Batches,
+            condition: [drawn.condition, Condition::Healthy, Condition::Failing]
+                [(rng.next_u64() % 3) as usize],
+            mishaps: (!rng.next_u64().is_multiple_of(4)).then(|| Mishaps::draw(&rng)),
+            ..drawn
+        };
+        if variant == Variant::Usual {
+            return usual;
+        }
+        Self {
+            condition: [Condition::Healthy, Condition::Failing][seed as usize % 2],
+            memory: None,
+            notifies: false,
+            has_limits: false,
+            ..usual
+        }
+    }
+
     /// Whether it has all the words in `QUORATE_SIM_RACE_ONLY`.
     fn is_wanted(&self) -> bool {
         let wanted = std::env::var("QUORATE_SIM_RACE_ONLY").unwrap_or_default();
@@ -150,7 +189,16 @@ impl Setting {
 
 /// Runs a seed. The error has the shortest history that is wrong.
 pub(crate) fn run(seed: u64, variant: Variant) -> Result<Tally, String> {
-    let setting = Setting::of(seed, variant);
+    run_in(seed, variant, Setting::of(seed, variant))
+}
+
+/// Like [`run`], with the mix `Batches`. Its breakages are patches, which the network need not know of.
+pub(crate) fn run_batches(seed: u64, variant: Variant) -> Result<Tally, String> {
+    let unbroken = variant.target().map_or(Variant::Usual, Variant::Control);
+    run_in(seed, unbroken, Setting::of_batches(seed, variant))
+}
+
+fn run_in(seed: u64, variant: Variant, setting: Setting) -> Result<Tally, String> {
     if !setting.is_wanted() {
         return Ok(Tally::default());
     }
@@ -208,6 +256,7 @@ async fn simulate(seed: u64, variant: Variant, setting: Setting, table: Table) -
         table,
     };
     world.prepare().await;
+    lock(&world.cluster).network.lock().mishaps = setting.mishaps;
     let until = now()
         + match setting.condition {
             Condition::Healthy | Condition::Stalling => Duration::from_secs(3),
@@ -299,7 +348,10 @@ impl World {
             let keys = ["a", "b", "c"].map(|name| format!("{prefix}{name}"));
             let mut clients = Vec::new();
             for (node, server) in self.servers_for(round.clients()) {
-                let may_fail = matches!(condition, Condition::RingChanges | Condition::Split)
+                let may_fail = matches!(
+                    condition,
+                    Condition::RingChanges | Condition::Split | Condition::Failing
+                ) || self.setting.mishaps.is_some()
                     || (condition == Condition::Killed && node == victim);
                 let client = Client::new(server.connect().await, node, may_fail);
                 clients.push(client.at_limits(self.setting.has_limits));
@@ -344,13 +396,13 @@ impl World {
         match self.setting.condition {
             Condition::Healthy | Condition::RingChanges => {}
             Condition::Killed => {
-                lock(&self.servers)[victim] = None;
-                lock(&self.cluster).kill(victim);
-                self.outage().await;
-                lock(&self.cluster).start_node(victim, &Memory::Nothing);
-                let starting = Box::pin(lock(&self.cluster).serve_resp(victim));
-                let server = starting.await;
-                lock(&self.servers)[victim] = Some(server);
+                self.restart(victim, self.outage()).await;
+            }
+            Condition::Failing => {
+                while now() < until {
+                    self.fail_briefly().await;
+                    sleep(self.up_to(200)).await;
+                }
             }
             Condition::Paused => {
                 network.set_paused(tag, true);
@@ -371,6 +423,36 @@ impl World {
                     sleep(Duration::from_millis(100) + self.up_to(200)).await;
                 }
             }
+        }
+    }
+
+    /// Kills a node, and starts it without its data after an outage.
+    async fn restart(&self, node: usize, outage: impl Future<Output = ()>) {
+        lock(&self.servers)[node] = None;
+        lock(&self.cluster).kill(node);
+        outage.await;
+        lock(&self.cluster).start_node(node, &Memory::Nothing);
+        let starting = Box::pin(lock(&self.cluster).serve_resp(node));
+        let server = starting.await;
+        lock(&self.servers)[node] = Some(server);
+    }
+
+    /// Lets a node fail, about for as long as homes wait for a coordinator.
+    async fn fail_briefly(&self) {
+        let node = self.below(self.setting.nodes.into());
+        let network = lock(&self.cluster).network.clone();
+        let tag = lock(&self.cluster).tag(node);
+        let fault = self.below(3);
+        if fault == 0 && lock(&self.cluster).is_complete() {
+            return self.restart(node, sleep(self.up_to(100))).await;
+        }
+        for is_on in [true, false] {
+            if fault == 1 {
+                network.set_paused(tag, is_on);
+            } else {
+                split(&lock(&self.cluster), &[node], is_on);
+            }
+            sleep(self.up_to(400 * u64::from(is_on))).await;
         }
     }
 
@@ -409,6 +491,7 @@ impl World {
 
 /// Each mix in each condition, at least twice.
 const SEEDS: u64 = 50;
+const BATCH_SEEDS: u64 = 50;
 /// Rounds that run at the same time.
 const LANES: usize = 4;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);

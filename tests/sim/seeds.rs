@@ -32,6 +32,7 @@ pub(crate) enum Family {
     Merging,
     Stalls,
     Races,
+    Batches,
     Leases,
     Losses,
     Fills,
@@ -50,7 +51,7 @@ pub(crate) enum Family {
 }
 
 impl Family {
-    const ALL: [Self; 24] = [
+    const ALL: [Self; 25] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -60,6 +61,7 @@ impl Family {
         Self::Merging,
         Self::Stalls,
         Self::Races,
+        Self::Batches,
         Self::Leases,
         Self::Losses,
         Self::Fills,
@@ -142,7 +144,12 @@ impl Family {
             Self::Zombies | Self::Evictions | Self::Merging | Self::Leases => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
-            Self::Stalls | Self::Races | Self::Losses | Self::Images | Self::Backlogs => true,
+            Self::Stalls
+            | Self::Races
+            | Self::Batches
+            | Self::Losses
+            | Self::Images
+            | Self::Backlogs => true,
             Self::StandIns
             | Self::Splits
             | Self::Loans
@@ -230,6 +237,7 @@ impl Family {
             Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
             Self::Races => races::run(seed, variant).err(),
+            Self::Batches => races::run_batches(seed, variant).err(),
             Self::Fills => crate::fills::run(seed, breakage).err(),
             Self::Leases => crate::leases::run(seed, breakage).err(),
             Self::Losses => crate::losses::run(seed, breakage).err(),

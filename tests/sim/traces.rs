@@ -36,7 +36,8 @@ fn a_slow_request_names_its_routes_and_is_counted_for_them() {
         ring.set_delay(10);
         let proxy = ring.proxies[0];
         for (commands, route, requests) in [
-            ("SET a 1;SET b 1", "quorum", 2),
+            ("SET a 1", "quorum", 1),
+            ("SET a 1;SET b 1", "group", 2),
             ("INCR c", "update", 1),
             ("DEL a", "as_update", 1),
             ("INCR d;EXPIRE d 60", "fused", 2),
@@ -94,7 +95,7 @@ fn a_transaction_shows_its_wait_for_the_locks_of_another() {
     with_ring(0, 3, EVERYTHING_IS_SLOW, async |ring| {
         ring.set_delay(10);
         let [first, second] = ring.proxies;
-        let both = "MULTI;INCR a;INCR b;EXEC";
+        let both = "EVAL redis.call('INCR',KEYS[1])~redis.call('INCR',KEYS[2]) 2 a b";
         for commands in [both, "INCR a"] {
             let later = async {
                 // The keys are locked by then.

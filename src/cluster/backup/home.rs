@@ -72,6 +72,16 @@ impl MomentHome {
             if let HomeRequest::Begin { at, ring } = request {
                 return self.begin(at, ring).then(HomePage::default);
             }
+            if let HomeRequest::Page { at, .. } = request {
+                let replica = &self.service.replica;
+                lock(&replica.moments).get(&at)?;
+                replica
+                    .pins
+                    .await_votes_until(at)
+                    .await
+                    .is_empty()
+                    .then_some(())?;
+            }
             self.tasks
                 .clone()
                 .offload(move || self.read(&request))

@@ -25,7 +25,7 @@ pub(crate) enum CopyStanding {
 /// A log, and what it has of the partitions that this node holds.
 #[derive(Debug)]
 pub(super) struct FoundLog {
-    saved: SavedLog,
+    pub(super) saved: SavedLog,
     pub(super) partitions: BTreeSet<PartitionId>,
     pub(super) sealed: BTreeSet<PartitionId>,
     /// The sealed partitions whose cache keys are in an image that is recent enough.
@@ -184,8 +184,23 @@ impl Restart {
         lock(&self.found).is_settled
     }
 
+    /// Pins the keys again that batches held when the log ended with these cuts.
+    pub(super) fn restore_pins(&self, log: &FoundLog, cuts: &BTreeSet<Cut>) {
+        let saved = log
+            .saved
+            .pins(cuts)
+            .inspect_err(|flaw| self.report_log(flaw));
+        for batch in saved.unwrap_or_default() {
+            self.replica.pins.restore(&batch, self.clock.monotonic());
+        }
+    }
+
     /// Sets where the log ends. It blocks until that is saved.
     pub(crate) fn settle(&self, cuts: BTreeSet<Cut>) {
+        let log = lock(&self.found).log.clone();
+        if let Some(log) = log {
+            self.restore_pins(&log, &cuts);
+        }
         self.log.set_cuts(cuts);
         self.log.flush();
         lock(&self.found).is_settled = true;

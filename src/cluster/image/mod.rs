@@ -34,6 +34,7 @@ use quorate_env::{AwaitedFile, Clock, Disk, DiskError, LongFile};
 use quorate_node::clock::agreed_clock::AgreedClock;
 use quorate_node::context::NodeContext;
 use quorate_node::replica::Replica;
+use quorate_protocol::cut::LogEnd;
 pub use quorate_store::SavedRecord;
 
 /// What a node has brought along from its last run.
@@ -186,6 +187,12 @@ impl Restart {
         if self.view.params().n == 1 && has_resumed {
             // The clock of the last run is back, and no other home could vote meanwhile.
             self.replica.vote_at_once();
+        }
+        if let Some(log) = log
+            .as_ref()
+            .filter(|log| matches!(log.saved.end(), LogEnd::Sealed(_)))
+        {
+            self.restore_pins(log, &log.saved.cuts());
         }
         // First, because peers may read a sealed partition as soon as the image is there.
         for partition in lacking.difference(&logged) {

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use super::format::{Content, Facts, FileName, Frame, SegmentReader};
+use super::format::{Content, Facts, FileName, Frame, PINS, SegmentReader};
 use super::replay::PartitionReplay;
 use crate::image_file::format::{Flaw, Image, Owner, read_checked};
 use quorate_core::model::{CacheRules, HlcTime, PartitionId, Version, lock};
+use quorate_core::wire::FrameReader;
 use quorate_env::{Disk, LongFile};
+use quorate_node::replica::SavedBatch;
 use quorate_protocol::cut::{Cut, LogEnd};
 use quorate_store::{LogEntry, Store};
 
@@ -26,6 +28,8 @@ struct Run {
     image: Option<Image>,
     chunks: BTreeMap<u16, Vec<Chunk>>,
     frames: u32,
+    /// The place of the segment that has the last frame.
+    last_written: u32,
     /// The last frame that has cleared each partition; 0: one before the image.
     cleared: BTreeMap<PartitionId, u32>,
     /// When each partition has become complete since.
@@ -145,6 +149,27 @@ impl SavedLog {
         )
     }
 
+    /// The batches that had pinned keys when the runs ended, except those that these cuts have voided.
+    pub(crate) fn pins(&self, cuts: &BTreeSet<Cut>) -> Result<Vec<SavedBatch>, Flaw> {
+        let mut all = Vec::new();
+        for run in &self.runs {
+            let last = run.chunks.get(&PINS).and_then(|chunks| chunks.last());
+            // Each segment begins without any.
+            let Some(chunk) = last.filter(|chunk| chunk.segment == run.last_written) else {
+                continue;
+            };
+            let file = &*run.segments[chunk.segment as usize];
+            let bytes = read_checked(file, chunk.offset, chunk.bytes, chunk.checksum)?;
+            let saved: Vec<SavedBatch> = FrameReader::new(&bytes)
+                .read_own()
+                .map_err(|_| Flaw::Malformed)?;
+            let is_cut =
+                |batch: &SavedBatch| cuts.iter().any(|cut| cut.voids(batch.time(), run.mark));
+            all.extend(saved.into_iter().filter(|batch| !is_cut(batch)));
+        }
+        Ok(all)
+    }
+
     /// A key was logged all the time if all of these keep it.
     pub(crate) fn rules(&self) -> impl Iterator<Item = &CacheRules> {
         self.runs.iter().flat_map(|run| &run.rules)
@@ -239,6 +264,7 @@ impl Run {
 
     fn add(&mut self, frame: Frame, mut offset: u64) {
         self.frames += 1;
+        self.last_written = self.segments.len() as u32;
         self.mark = frame.mark;
         self.seal = frame.seal;
         if let Some(facts) = frame.facts {
@@ -255,9 +281,8 @@ impl Run {
             self.completed.entry(partition).or_insert(frame.mark);
         }
         for (group, bytes, checksum) in frame.chunks {
-            let segment = self.segments.len() as u32;
             let chunk = Chunk {
-                segment,
+                segment: self.last_written,
                 frame: self.frames,
                 offset,
                 bytes,

@@ -11,15 +11,18 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
-use super::format::{Content, Facts, FileName, Frame, SegmentLabel, encode_frame, encode_label};
+use super::format::{
+    Content, Facts, FileName, Frame, PINS, SegmentLabel, encode_frame, encode_label,
+};
 use super::pace::{DiskPace, INTERVAL};
 use crate::image_file::format::Owner;
 use crate::image_file::{owner, saved_flushes};
 use crate::membership::Directory;
 use quorate_core::model::{CacheRules, HlcTime, Millis, NodeTag, PartitionId, lock};
 use quorate_core::ring::View;
+use quorate_core::wire::encode;
 use quorate_env::{DiskError, Env};
-use quorate_node::replica::Replica;
+use quorate_node::replica::{Replica, SavedBatch};
 use quorate_protocol::cut::{CUT_REACH, Cut};
 use quorate_store::Store;
 
@@ -55,6 +58,7 @@ pub(super) struct Files {
     pub(super) seed: Option<u64>,
     /// As that segment has them.
     facts: Option<Facts>,
+    pins: Vec<SavedBatch>,
     completed: BTreeSet<PartitionId>,
     cleared: BTreeSet<PartitionId>,
     pub(super) stands_alone: bool,
@@ -352,6 +356,8 @@ impl WriteLog {
         if files.label.is_none() && !self.status.borrow().has_gap && self.store.unsaved.is_on() {
             self.begin_segment(files);
         }
+        // First: the records of a batch that ends meanwhile must be in one or the other.
+        let pins = self.replica.pins.saved(seal.is_some());
         let batch = self.store.take_unsaved();
         let mark = self.replica.newest_time(self.env.clock.wall());
         for &partition in &batch.cleared {
@@ -383,7 +389,13 @@ impl WriteLog {
             chunks: Vec::new(),
             seal: seal.map(|(_, partitions)| partitions),
         };
-        let parts = encode_frame(frame, batch.into_chunks(), seed);
+        let mut chunks = batch.into_chunks();
+        if files.pins != pins {
+            let mut encoded = Vec::new();
+            encode(&pins, &mut encoded);
+            chunks.push((PINS, vec![encoded.into()]));
+        }
+        let parts = encode_frame(frame, chunks, seed);
         if let Err(error) = self
             .env
             .disk
@@ -393,6 +405,7 @@ impl WriteLog {
             return self.on_gap(Some(&error));
         }
         files.facts = Some(facts);
+        files.pins = pins;
         self.status.send_modify(|status| {
             status.bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
             status.mark = mark;
@@ -422,6 +435,7 @@ impl WriteLog {
             label: Some(label),
             seed: None,
             facts: None,
+            pins: Vec::new(),
             ..std::mem::take(files)
         };
         let name = self.segment(files);

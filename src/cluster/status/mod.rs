@@ -411,6 +411,7 @@ impl NodeStatus {
                 leases.set_stopping(is_stopping);
             }
             self.membership.publish_stopping(is_stopping).await;
+            self.replica.pins.await_votes().await;
         })
     }
 

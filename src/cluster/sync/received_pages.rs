@@ -103,6 +103,9 @@ impl Storing {
     ) -> PageOutcome {
         let RecordPage { next, floor, .. } = page;
         let is_empty = page.count == 0;
+        if page.is_withheld() {
+            return PageOutcome::Rejected;
+        }
         if self
             .replica
             .clock

@@ -87,6 +87,12 @@ impl RecordPage {
         })
     }
 
+    /// Whether the sender has read nothing, because a batch has pinned keys of the partition. The page is requested again.
+    #[must_use]
+    pub const fn is_withheld(&self) -> bool {
+        self.records.is_empty()
+    }
+
     /// The answer that contains this page.
     #[must_use]
     pub fn answer(&self) -> Answer<'_> {

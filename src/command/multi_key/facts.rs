@@ -221,6 +221,12 @@ impl MultiKeyCommand {
         self.operation.facts().is_blind
     }
 
+    /// Whether the command replaces its keys, and has the same reply whatever they hold.
+    #[must_use]
+    pub const fn only_sets(&self) -> bool {
+        self.is_blind() && matches!(self.role(), Some(WriteRole::Producer))
+    }
+
     /// The approximate size of the command's arguments in bytes, without the source of a script.
     #[must_use]
     pub fn bytes(&self) -> usize {

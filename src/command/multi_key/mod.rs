@@ -44,6 +44,7 @@ use super::{
     Call, CommandError, Context, DataCommand, End, GeoUpdate, Host, KeyEvent, ListUpdate, Pace,
     Reply, Script, Update,
 };
+use crate::{NewExpiry, PlainSet, StringUpdate};
 use quorate_core::model::{Database, Kind, Packed, Published};
 
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
@@ -135,6 +136,28 @@ impl MultiKeyCommand {
         } else {
             None
         }
+    }
+
+    /// Each key with its new value, if the command is `MSET` or a `SET` without conditions.
+    #[must_use]
+    pub fn plain_sets(&self) -> Option<impl Iterator<Item = (&Bytes, PlainSet)>> {
+        let (values, expiry) = match &self.operation {
+            _ if !self.only_sets() => return None,
+            MultiKeyOperation::Set(all) => (&all.values[..], all.expiry),
+            MultiKeyOperation::One(Update::String(StringUpdate::Set(set))) => {
+                (std::slice::from_ref(&set.value), set.expiry)
+            }
+            _ => return None,
+        };
+        let expiry = match expiry {
+            NewExpiry::At(at) => Some(at),
+            NewExpiry::Never | NewExpiry::Keep => None,
+        };
+        let sets = values
+            .iter()
+            .cloned()
+            .map(move |value| PlainSet { value, expiry });
+        Some(self.keys.iter().zip(sets))
     }
 
     /// A script that names at most one key.

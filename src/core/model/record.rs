@@ -26,6 +26,15 @@ impl Version {
         node: NodeTag(u64::MAX),
     };
 
+    /// A version just above this one.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self {
+            hlc: HlcTime(self.hlc.0.saturating_add(1)),
+            node: self.node,
+        }
+    }
+
     /// Whether this version comes from a plain write: one that does not depend on the previous value.
     #[must_use]
     pub const fn is_plain(self) -> bool {

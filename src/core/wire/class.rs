@@ -124,7 +124,12 @@ impl<'a> Operation<'a> {
             Self::Moment(_) => keyless(C::SCANS | C::ALONE),
             Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) | Self::Settled(_) | Self::EndTerm(_) => keyless(open | C::ALONE),
-            Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),
+            Self::Pin(call::Pin { ring, .. }) => C {
+                role: Vote(ring),
+                ..keyless(open | C::ALONE)
+            },
+            Self::Offer(_) | Self::Unpin(_) => keyless(open | C::ALONE),
+            Self::Poll(_) | Self::Report(_) | Self::Watch(_) | Self::Lease(_) => keyless(C::ALONE),
             Self::Census | Self::StopCensus | Self::LogCensus | Self::LoanCensus => {
                 keyless(C::ALONE)
             }

@@ -134,6 +134,15 @@ impl PeerServer {
             }
             Operation::EndTerm(call) => incoming.if_alone(|header| self.end_term(call, header)),
 
+            // Batches
+            Operation::Pin(_) | Operation::Offer(_) | Operation::Unpin(_) => {
+                self.serve_batch(operation, context.now.wall, out)
+            }
+            Operation::Poll(call) => {
+                let sets = FrameReader::new(call.sets).read_own()?;
+                incoming.if_alone(|header| self.poll_batch(call, sets, header))
+            }
+
             // Repair
             // For 0.4.0; goes in 0.6.0.
             Operation::Compare(call) => respond(call, Ok(call::CodedSymbols::none()), out),

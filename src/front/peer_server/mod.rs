@@ -3,6 +3,7 @@
 //! Every frame of a node or a native client enters at [`PeerServer::serve_frame`]. [`dispatch`] gives each of its operations
 //! to a handler, and the other files of this folder are those handlers, one for each subject.
 
+mod batches;
 mod channels;
 pub mod client_server;
 mod deferred;
@@ -24,7 +25,7 @@ mod updates;
 mod watches;
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -57,6 +58,8 @@ use quorate_node::service::{CallerRing, Context, ReplicaService, new_hint};
 
 /// Runs the operations that peers request from this node as a replica.
 pub struct PeerServer {
+    /// For frames that are served later.
+    this: Weak<Self>,
     service: Arc<ReplicaService>,
     responder: Responder,
     directory: Arc<dyn Directory>,
@@ -78,13 +81,14 @@ impl PeerServer {
         directory: Arc<dyn Directory>,
         host: Arc<ProxyHost>,
         tasks: Tasks,
-    ) -> Self {
+    ) -> Arc<Self> {
         let in_transfer = ByteSemaphore::new(
             service.replica.memory(),
             MemoryShare::Transfers,
             TAKING_BYTES_MAX,
         );
-        Self {
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             service,
             responder,
             directory,
@@ -94,7 +98,7 @@ impl PeerServer {
             page_reader: Arc::default(),
             load: Arc::default(),
             tasks,
-        }
+        })
     }
 
     /// Lets the server answer from a sealed image. Only the first call has an effect.
@@ -116,6 +120,18 @@ impl PeerServer {
 
     /// Serves a frame, up to an operation that its sender may not use. The response is appended to `out`, or comes later.
     fn serve_frame(
+        &self,
+        requester: Requester,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
+        match self.park(requester, frame) {
+            Some(late) => Ok(Some(late)),
+            None => self.serve_now(requester, frame, out),
+        }
+    }
+
+    fn serve_now(
         &self,
         requester: Requester,
         frame: &Bytes,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use quorate_cluster::sync::buckets::Buckets;
-use quorate_cluster::sync::record_pages::{Comparisons, RecordPages};
+use quorate_cluster::sync::record_pages::{Comparisons, RecordPage, RecordPages};
 use quorate_core::wire::{FrameError, KEEPERS_COPY, Operation, ResponseHeader, call};
 use quorate_net::LateResponse;
 use quorate_store::ScanSlice;
@@ -55,6 +55,10 @@ impl PeerServer {
         Ok(Box::pin(async move {
             let replica = Arc::clone(&service.replica);
             let clock = Arc::clone(&service.clock);
+            let pinned = replica.pins.await_votes_for_copy().await;
+            let is_withheld =
+                Vec::from_iter(wanted.iter().map(|slice| pinned.contains(&slice.partition)));
+            wanted.retain(|slice| !pinned.contains(&slice.partition));
             let begun = clock.monotonic();
             let read = move || {
                 let own = service.view.borrow().version();
@@ -68,9 +72,16 @@ impl PeerServer {
             header.is_complete = is_complete;
             header.clock = replica.clock.read(clock.wall());
             let mut reply = DeferredReply::new(&header);
-            for page in &pages {
-                reply.push(&page.answer());
-            }
+            let withheld = RecordPage::default();
+            let mut pages = pages.iter();
+            let in_order = is_withheld.into_iter().map_while(|is_withheld| {
+                if is_withheld {
+                    Some(&withheld)
+                } else {
+                    pages.next()
+                }
+            });
+            in_order.for_each(|page| reply.push(&page.answer()));
             let out = reply.finish(&replica, is_complete);
             sleep(load.pause(begun, clock.monotonic())).await;
             out

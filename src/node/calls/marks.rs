@@ -101,16 +101,8 @@ impl NodeContext {
             .then(|| self.standing_marks(&hashes))
             .flatten()
             .filter(|_| needs_majority);
-        let mut own = Vec::new();
-        let mut of_others = Vec::new();
-        if let Some(leases) = self.leases().filter(|leases| !leases.is_calm(clock)) {
-            let clock = clock();
-            own.extend(hashes.iter().filter(|hash| leases.is_open(**hash, clock)));
-        }
-        if !self.recalls.is_empty() {
-            of_others.extend(hashes.iter().flat_map(|hash| self.recalls.of(*hash)));
-        }
-        let has_cached = !own.is_empty() || !of_others.is_empty();
+        let cached = self.copies_recalled(&hashes);
+        let has_cached = cached.is_some();
         if !has_cached && marks.is_none() {
             self.settle(&hashes);
             return None;
@@ -122,6 +114,37 @@ impl NodeContext {
                 Some(marks) => node.await_marks(marks, &hashes).await,
                 None => false,
             };
+            if let Some(cached) = cached {
+                cached.await;
+            }
+            if has_cached || has_asked {
+                node.recalls.count(node.env.clock.monotonic() - begun);
+            }
+            node.settle(&hashes);
+        }))
+    }
+
+    /// Like [`Self::recalls_closed`], but only for cached values and watches.
+    pub(crate) fn copies_recalled(
+        self: &Arc<Self>,
+        hashes: &[u64],
+    ) -> Option<BoxFuture<'static, ()>> {
+        let clock = || self.clock.read(self.env.clock.wall()).millis();
+        let mut own = Vec::new();
+        let mut of_others = Vec::new();
+        if let Some(leases) = self.leases().filter(|leases| !leases.is_calm(clock)) {
+            let clock = clock();
+            own.extend(hashes.iter().filter(|hash| leases.is_open(**hash, clock)));
+        }
+        if !self.recalls.is_empty() {
+            of_others.extend(hashes.iter().flat_map(|hash| self.recalls.of(*hash)));
+        }
+        if own.is_empty() && of_others.is_empty() {
+            return None;
+        }
+        let node = Arc::clone(self);
+        let begun = self.env.clock.monotonic();
+        Some(Box::pin(async move {
             if let Some(leases) = node.leases().filter(|_| !own.is_empty()) {
                 let _elapsed = timeout_at(begun + SESSION_AT_HOME, leases.closed(own, false)).await;
             }
@@ -129,10 +152,6 @@ impl NodeContext {
                 let _elapsed =
                     timeout_at(begun + SESSION_AT_HOME, recalls.closed.cancelled()).await;
             }
-            if has_cached || has_asked {
-                node.recalls.count(node.env.clock.monotonic() - begun);
-            }
-            node.settle(&hashes);
         }))
     }
 }

@@ -60,7 +60,6 @@ fn update_of(action: &Action) -> Option<Update> {
 /// The commands that carry out a request in a transaction.
 pub(super) fn commands_of(request: &Request) -> Commands {
     match request.barrier() {
-        Some(Barrier::Fence) => Vec::new(),
         Some(Barrier::Publish(message)) => {
             vec![(
                 Database::default(),
@@ -128,7 +127,6 @@ pub(super) fn take_outcome(
     replies: &mut impl Iterator<Item = Reply>,
 ) -> Outcome {
     match (&request.action, request.barrier()) {
-        (_, Some(Barrier::Fence)) => Outcome::Written,
         (_, Some(Barrier::Commands(commands))) => {
             Outcome::Updated(Reply::Array(replies.take(commands.len()).collect()))
         }

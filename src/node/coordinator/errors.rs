@@ -1,6 +1,6 @@
 //! Errors as Redis clients see them.
 
-use super::RequestError;
+use super::{FailedWrite, RequestError};
 use crate::consensus::UpdateError;
 use quorate_command::OUT_OF_MEMORY;
 use quorate_core::wire::Refusal;
@@ -57,7 +57,8 @@ pub fn error_text(error: RequestError) -> String {
             format!("UNCERTAIN {error}")
         }
         RequestError::Update(UpdateError::Busy | UpdateError::Locked | UpdateError::Overloaded)
-        | RequestError::Overloaded => {
+        | RequestError::Overloaded
+        | RequestError::AfterFailure(FailedWrite::Busy) => {
             format!("BUSY {error}")
         }
         RequestError::Merge(MergeError::Unsupported(_))

@@ -26,8 +26,8 @@ mod stats;
 mod stream;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -37,6 +37,7 @@ use self::batch::Gathering;
 pub use self::errors::error_text;
 pub use self::local::{Local, LocalKey};
 use self::memory_waits::MemoryWaits;
+pub use self::order::FailedWrite;
 use self::order::Moments;
 pub use self::request::{Action, Barrier, CommandPart, Outcome, Request, RequestError};
 pub use self::routes::transaction::{Footprint, RingQueries, Together};
@@ -111,9 +112,9 @@ impl Coordinator {
             "the sender of notices",
             Arc::clone(&shared).send_late_notices(),
         );
-        Self(Arc::new(Inner {
+        Self(Arc::new_cyclic(|inner: &Weak<Inner>| Inner {
             local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),
-            transactions: Transactions::new(Arc::clone(&shared), updater.clone()),
+            transactions: Transactions::new(Arc::clone(&shared), updater.clone(), inner.clone()),
             memory_waits: MemoryWaits::new(&node.memory, &node.env.clock),
             moments: Moments::new(node.env.clock.monotonic()),
             ring_queries,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::FailedWrite;
 use crate::consensus::UpdateError;
 use quorate_command::{Change, Commands, ExpiryArg, Held, PlainSet, Reply, Script, State, Update};
 use quorate_core::model::{Kind, LargeCollection, Level, Published, Record, Summary};
@@ -91,8 +92,6 @@ pub enum Action {
 /// See [`Action::Barrier`].
 #[derive(Debug, Clone)]
 pub enum Barrier {
-    /// A barrier that only orders other requests, and does nothing itself.
-    Fence,
     /// Publish a message. The reply is the number of its receivers.
     Publish(Published),
     /// Execute commands together. The reply is that of `Coordinator::run_commands`.
@@ -236,6 +235,9 @@ pub enum RequestError {
     /// Too many requests are waiting already, or too many bytes of large ones.
     #[error("too many requests are waiting; nothing was changed")]
     Overloaded,
+    /// The request was sent before the reply to an earlier write, which has failed.
+    #[error("an earlier write of this pipeline has failed; nothing was changed")]
+    AfterFailure(FailedWrite),
     /// Too few replicas acknowledged a write.
     #[error(
         "{} of {} acknowledgements needed to write{}; the write may still take effect",

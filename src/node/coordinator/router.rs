@@ -17,7 +17,7 @@ use crate::trace::{self, Wait};
 use quorate_core::model::Level;
 use quorate_protocol::{RequestKind, Route, RouteFacts};
 
-/// Runs the requests of one wave, which have no order among each other but that of equal requests on one key.
+/// Runs the requests of one step, which have no order among each other but that of equal requests on one key.
 #[derive(Clone, Copy)]
 pub(super) struct Router<'a> {
     pub(super) coordinator: &'a Coordinator,
@@ -235,7 +235,7 @@ fn kind_of(action: &Action, is_contended: bool) -> RequestKind {
         Action::Update(_) => RequestKind::Update,
         Action::Barrier(barrier) => match **barrier {
             Barrier::Publish(_) => RequestKind::Publish,
-            Barrier::Fence | Barrier::Commands(_) => RequestKind::Transaction,
+            Barrier::Commands(_) => RequestKind::Transaction,
         },
     }
 }

@@ -22,6 +22,10 @@ pub(super) struct Slot {
     pub(super) combination: Combination,
     /// `false`: the request was left out of a combination, or that has failed.
     pub(super) may_combine: bool,
+    /// How many steps the requests of its group would take one after the other.
+    pub(super) steps: u8,
+    /// Whether the request is a write that stops the later ones of its pipeline if it fails.
+    pub(super) is_ordered_write: bool,
     /// The length of the value, if that is known to be large. Then the request runs alone, and gets more time.
     pub(super) large_bytes: Option<usize>,
     /// Whether the request began as an [`Action::Get`](super::Action::Get). A query that needs the whole value becomes one too.
@@ -111,6 +115,8 @@ impl Slot {
             outcome: None,
             combination: Combination::Single,
             may_combine: true,
+            steps: 1,
+            is_ordered_write: false,
             large_bytes: None,
             first_try: FirstTry::Skipped,
             was_sloppy: false,

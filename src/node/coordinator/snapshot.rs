@@ -37,7 +37,7 @@ impl Coordinator {
             let mut stream = self.stream(&mut requests, usize::MAX);
             stream.set_window(window);
             stream.omit_events();
-            stream.keep_read_order(&|_| CommandPart::Later);
+            stream.keep_order(&|_| CommandPart::Later);
             for place in places {
                 if let Some(Outcome::Failed(error)) = stream.next().await
                     && error != RequestError::Contended
@@ -106,7 +106,7 @@ impl PlainReader for Coordinator {
             let mut requests = keys.iter().map(|key| at_quorum(key, query()));
             let mut stream = self.stream(&mut requests, keys.len() * LARGE_COLLECTION_BYTES);
             stream.omit_events();
-            stream.keep_read_order(&|_| CommandPart::Later);
+            stream.keep_order(&|_| CommandPart::Later);
             let mut found = Vec::with_capacity(keys.len());
             for _ in keys {
                 if stream.next_beyond_room().await.is_some() {

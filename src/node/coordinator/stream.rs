@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
-use super::order::{PipelineOrder, Schedule, apart_from_writes, repeat};
+use super::order::{FailedWrite, OrderRules, Reread, RingFacts, Schedule, repeat};
 use super::request::{CommandPart, Outcome, Request};
 use super::router::Router;
 use super::routes::shared::SharedReads;
@@ -21,6 +21,7 @@ use quorate_command::Update;
 use quorate_core::model::{Kind, Millis};
 use quorate_env::pin_in_place;
 use quorate_net::LARGE_BYTES;
+use quorate_protocol::Combination;
 use quorate_protocol::snapshot::Observation;
 
 /// Requests in progress.
@@ -30,12 +31,13 @@ pub struct Stream<'a> {
     slots: SmallVec<Slot, 1>,
     /// How many of `slots` have given their outcomes to the caller.
     taken: usize,
-    order: PipelineOrder,
-    runner: WaveRunner<'a>,
+    /// `Some`: a write has failed, so later ones are refused.
+    failed: Option<FailedWrite>,
+    runner: StepRunner<'a>,
     /// Whether the requests cause keyspace events.
     has_events: bool,
     combines: bool,
-    /// `Some`: reads keep their order. It returns which part of its command the request with each number is.
+    /// `Some`: requests on different keys keep their order. It returns which part of its command the request with each number is.
     parts: Option<&'a (dyn Fn(usize) -> CommandPart + Sync)>,
     /// How many requests were taken from `requests`.
     begun: usize,
@@ -44,8 +46,8 @@ pub struct Stream<'a> {
 /// The type of a stream's requests is erased, so that the path of a request is compiled once.
 pub(super) type Requests<'a> = &'a mut (dyn Iterator<Item = Request> + Send + Sync + 'a);
 
-/// Runs waves, and learns from them how many requests to start together.
-struct WaveRunner<'a> {
+/// Runs steps, and learns from them how many requests to start together.
+struct StepRunner<'a> {
     /// From a room of [`LARGE_BYTES`] on, one value may always be held, however long.
     router: Router<'a>,
     /// How many requests may be started together.
@@ -66,8 +68,8 @@ impl<'a> Stream<'a> {
             requests,
             slots: SmallVec::new(),
             taken: 0,
-            order: PipelineOrder::default(),
-            runner: WaveRunner {
+            failed: None,
+            runner: StepRunner {
                 router: Router {
                     coordinator,
                     room,
@@ -105,9 +107,9 @@ impl<'a> Stream<'a> {
         self.combines = true;
     }
 
-    /// Makes reads of different keys take effect in their order. `parts` says which part of its command the request with each
+    /// Makes requests on different keys take effect in their order. `parts` says which part of its command the request with each
     /// number is. The reads of one command have no order: the caller checks their [observations](Self::observation).
-    pub const fn keep_read_order(&mut self, parts: &'a (dyn Fn(usize) -> CommandPart + Sync)) {
+    pub const fn keep_order(&mut self, parts: &'a (dyn Fn(usize) -> CommandPart + Sync)) {
         self.parts = Some(parts);
     }
 
@@ -115,6 +117,8 @@ impl<'a> Stream<'a> {
     #[must_use]
     pub fn observation(&self) -> Observation {
         match self.slots[..self.taken].last() {
+            // The whole command is in its transaction.
+            Some(slot) if slot.combination == Combination::WithOtherKeys => Observation::UNORDERED,
             Some(slot) if let Some(read) = &slot.observed => read.latest,
             Some(slot)
                 if !self
@@ -188,6 +192,17 @@ impl<'a> Stream<'a> {
         self.begun += self.requests.take(count - begun).count();
     }
 
+    /// Refuses the writes of this stream, because an earlier one of their client has failed.
+    pub const fn set_failed(&mut self, failed: Option<FailedWrite>) {
+        self.failed = failed;
+    }
+
+    /// Why later writes are to be refused, if the stream keeps an order.
+    #[must_use]
+    pub const fn failed(&self) -> Option<FailedWrite> {
+        self.failed
+    }
+
     /// How many writes so far needed stand-ins for their quorum.
     #[must_use]
     pub const fn sloppy_writes(&self) -> u64 {
@@ -203,13 +218,14 @@ impl<'a> Stream<'a> {
             return Some(Box::pin(self.repeat_deferred()));
         }
         self.slots.drain(..std::mem::take(&mut self.taken));
-        let node = self.runner.router.coordinator.node();
+        let coordinator = self.runner.router.coordinator;
         let wanted = self.runner.window.saturating_sub(self.slots.len());
         self.slots.extend(self.requests.take(wanted).map(|request| {
             self.begun += 1;
             Slot {
                 part: self.parts.map_or_default(|part_of| part_of(self.begun - 1)),
-                ..Slot::new(node, request)
+                is_ordered_write: self.parts.is_some() && coordinator.is_ordered_write(&request),
+                ..Slot::new(coordinator.node(), request)
             }
         }));
         if self.slots.is_empty() {
@@ -221,6 +237,16 @@ impl<'a> Stream<'a> {
     /// Orders the first requests that have not run, and runs them.
     async fn run_schedule(&mut self) {
         let coordinator = self.runner.router.coordinator;
+        if let Some(failed) = self.failed {
+            let is_refused =
+                |slot: &&mut Slot| slot.is_ordered_write && slot.next == Next::Unplaced;
+            for slot in self.slots.iter_mut().filter(is_refused) {
+                slot.fail(RequestError::AfterFailure(failed));
+            }
+            if self.slots[0].next == Next::Done {
+                return;
+            }
+        }
         // Requests that were left out of a combination run before any later one begins.
         let is_left_out = !self.slots[0].may_combine;
         let unplaced = self
@@ -232,22 +258,25 @@ impl<'a> Stream<'a> {
             .take_while(|slot| slot.may_combine != is_left_out)
             .take(self.runner.window)
             .collect();
-        slots.truncate(apart_from_writes(&slots));
-        let schedule = self
-            .order
-            .schedule(&slots, self.combines && !is_left_out, coordinator);
+        let rules = OrderRules {
+            keeps_order: self.parts.is_some(),
+            combines: self.combines && !is_left_out,
+        };
+        let schedule = Schedule::of_first(&slots, rules, &RingFacts::of(coordinator));
         slots.truncate(schedule.count);
-        for (slot, combination) in slots.iter_mut().zip(&schedule.combinations) {
-            slot.combination = *combination;
+        for slot in &mut slots {
+            slot.combination = schedule.combination;
+            slot.steps = schedule.steps;
         }
         let has_events = self.has_events
-            && schedule.combinations.is_empty()
+            && schedule.combination == Combination::Single
             && slots[0].request.barrier().is_none()
             && coordinator.is_notifying();
         let is_observed = self.parts.is_some() && coordinator.observe_reads(&mut slots);
         self.runner
-            .run(&mut slots, &schedule, is_observed, has_events)
+            .run(&mut slots, &schedule.rereads, is_observed, has_events)
             .await;
+        self.failed = self.failed.or_else(|| FailedWrite::among(&slots));
     }
 
     /// Repeats deferred requests, as many as may fit now. A large one runs alone: a request that was admitted must not wait for
@@ -291,13 +320,13 @@ impl<'a> Stream<'a> {
         let is_observed = self.parts.is_some() && coordinator.observe_reads(&mut again);
         let has_events = self.has_events && coordinator.is_notifying();
         self.runner
-            .run(&mut again, &Schedule::default(), is_observed, has_events)
+            .run(&mut again, &[], is_observed, has_events)
             .await;
         self.runner.router.room = room;
     }
 }
 
-impl WaveRunner<'_> {
+impl StepRunner<'_> {
     /// Ends a read of a value that is longer than any string, if it does not need the value or has no memory for it.
     async fn avoid_fetch(&self, slot: &mut Slot, combines: bool) {
         let node = self.router.coordinator.node();
@@ -332,7 +361,7 @@ impl WaveRunner<'_> {
     async fn run(
         &mut self,
         slots: &mut [&mut Slot],
-        schedule: &Schedule,
+        rereads: &[Reread],
         is_observed: bool,
         has_events: bool,
     ) {
@@ -345,11 +374,10 @@ impl WaveRunner<'_> {
                     .map(|slot| coordinator.ask_for_events(&mut slot.request)),
             );
         }
-        if schedule.waves.is_empty() && schedule.rereads.is_empty() {
-            self.run_wave(slots).await;
-        } else {
-            // Boxed: one wave of plain requests needs none of its state.
-            Box::pin(self.run_waves(slots, schedule)).await;
+        let shared = (!rereads.is_empty()).then(|| SharedReads::join(slots, rereads));
+        self.run_step(slots).await;
+        if let Some(shared) = shared {
+            shared.fill(coordinator, slots);
         }
         if is_observed {
             coordinator.keep_read_order(slots);
@@ -362,27 +390,7 @@ impl WaveRunner<'_> {
         }
     }
 
-    /// Runs one wave after the other. Once a combination has failed, no further wave begins.
-    async fn run_waves(&mut self, slots: &mut [&mut Slot], schedule: &Schedule) {
-        let shared = SharedReads::join(slots, &schedule.rereads);
-        for wave in 0..schedule.wave_count() {
-            let numbered = slots.iter_mut().enumerate();
-            let mut members: Slots<'_> = numbered
-                .filter(|(place, _)| schedule.wave_of(*place) == Some(wave))
-                .map(|(_, slot)| &mut **slot)
-                .collect();
-            self.run_wave(&mut members).await;
-            if members.iter().any(|slot| slot.next == Next::Unplaced) {
-                break;
-            }
-        }
-        for slot in slots.iter_mut().filter(|slot| slot.next == Next::Unplaced) {
-            slot.leave_out();
-        }
-        shared.fill(self.router.coordinator, slots);
-    }
-
-    async fn run_wave(&mut self, slots: &mut [&mut Slot]) {
+    async fn run_step(&mut self, slots: &mut [&mut Slot]) {
         self.router.run(slots).await;
         let mut unfit = 0;
         for slot in slots.iter_mut() {

@@ -6,9 +6,12 @@ pub(crate) mod holds;
 mod late_writes;
 mod lending;
 pub(crate) mod merge;
+mod parked;
 mod permit;
+pub(crate) mod pins;
 mod reserve;
 mod room;
+mod saved_pins;
 mod seals;
 mod sizes;
 pub mod survey;
@@ -31,9 +34,11 @@ use self::late_writes::LateWrites;
 pub use self::lending::{Lending, Lent};
 pub use self::merge::Merging;
 pub use self::permit::{PermitUse, RingPermit};
+pub use self::pins::Pins;
 pub(crate) use self::room::Followed;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns};
+pub use self::saved_pins::SavedBatch;
 pub use self::seals::Seals;
 pub use self::sizes::CollectionLimit;
 pub(crate) use self::sizes::DECISION_BYTES_MIN;
@@ -75,6 +80,8 @@ pub struct Replica {
     pub lending: Lending,
     /// Whether this node takes what is left of a partition that most homes have lost, instead of having it emptied.
     pub takes_last_copies: AtomicBool,
+    /// The batches that hold keys.
+    pub pins: Pins,
     /// What waits in an image.
     pub seals: Seals,
     /// What this node reports in surveys.
@@ -133,9 +140,11 @@ impl Replica {
         sync_state: SyncState,
     ) -> Self {
         let is_complete = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
-        store.set_copying(!sync_state.is_complete.iter().all(is_complete));
+        let has_synced = sync_state.is_complete.iter().all(is_complete);
+        store.set_copying(!has_synced);
         let clock = Arc::new(NodeClock::new(clock));
         Self {
+            pins: Pins::new(Arc::clone(&store), &memory, has_synced),
             survey: SurveySources::default(),
             collections: Arc::new(CollectionLimit::new(value_bytes_max)),
             seals: Seals::new(sync_state.is_complete.len()),
@@ -186,7 +195,7 @@ impl Replica {
         &self,
         key: HashedKey<'_>,
         now: Instant,
-        look: impl FnOnce(Option<Summary>, &dyn Fn() -> Option<Bytes>) -> Option<T>,
+        look: impl FnOnce(Option<Summary>, &dyn Fn() -> Option<Bytes>, bool) -> Option<T>,
     ) -> Option<T> {
         if !self.has_whole(key.partition) || self.holds.contains(key.bytes, now) {
             return None;
@@ -198,6 +207,13 @@ impl Replica {
     #[must_use]
     pub fn newest_time(&self, wall: Millis) -> HlcTime {
         self.clock.read(wall).max(self.holds.newest_ballot())
+    }
+
+    /// See [`Store::has_pins`].
+    #[inline]
+    #[must_use]
+    pub fn has_pins(&self) -> bool {
+        self.store.has_pins()
     }
 
     /// See [`Store::touch`].
@@ -553,7 +569,7 @@ impl Replica {
 
     /// Whether no ballots are promised for a key because a flush of its database is in progress. A
     /// flush that starts now takes this ballot into account.
-    fn is_held(&self, key: HashedKey<'_>, ballot: Version, now: Instant) -> bool {
+    pub(crate) fn is_held(&self, key: HashedKey<'_>, ballot: Version, now: Instant) -> bool {
         self.holds.note_ballot(ballot.hlc);
         self.holds.contains(key.bytes, now)
     }
@@ -606,6 +622,7 @@ impl Replica {
             }
             // The promises of these ballots are gone, and this node no longer accepts them.
             self.holds.forget_after(last.hlc);
+            self.pins.forget_after(last.hlc);
         })
     }
 }

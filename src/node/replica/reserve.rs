@@ -70,7 +70,7 @@ impl Replica {
 
     /// Checks that there is memory for a record, and evicts others if necessary.
     #[inline]
-    pub(super) fn check_room(
+    pub(crate) fn check_room(
         &self,
         key: HashedKey<'_>,
         record: RecordRef<'_>,

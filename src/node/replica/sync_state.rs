@@ -111,6 +111,7 @@ impl Replica {
         if let Some(flag) = self.sync_state.of(partition) {
             if is_complete {
                 self.void_promises(partition, wall);
+                self.pins.on_complete(self.clock.read(wall));
                 self.store.unsaved.on_complete(partition);
             }
             flag.store(is_complete, Ordering::Release);
@@ -176,6 +177,9 @@ impl Replica {
     /// Sets whether some partition that this node is a home of is not complete.
     pub fn set_copying(&self, is_copying: bool) {
         self.store.set_copying(is_copying);
+        if !is_copying {
+            self.pins.on_synced();
+        }
     }
 
     /// This node becomes a home of these partitions, in their order. What it still holds from an earlier time as their home

@@ -56,23 +56,26 @@ impl Replica {
         term.keys.push((bytes, key.hash, key.partition));
     }
 
-    /// Waits until the terms that now have locks here have ended, or cannot be ended. Returns the partitions in which those still
-    /// hide keys of a database.
+    /// Waits until the terms that now have locks here have ended, or cannot be ended. It waits for batches too. Returns the
+    /// partitions in which these still hide keys of a database.
     pub(crate) async fn await_terms(&self, database: Database) -> BTreeSet<PartitionId> {
+        let mut hidden = self.pins.await_votes().await;
         if self.drop_ended(&mut lock(&self.terms.known)) {
             self.await_attempt().await;
         }
         let known = lock(&self.terms.known);
         let stuck = known.terms.values().filter(|term| term.is_stuck);
-        let hidden = stuck.flat_map(|term| {
+        let locked = stuck.flat_map(|term| {
             let keys = term.keys.iter();
             keys.filter(|key| Database::split(&key.0).0 == database && self.has(term.lock, key))
         });
-        hidden.map(|(.., partition)| *partition).collect()
+        hidden.extend(locked.map(|(.., partition)| *partition));
+        hidden
     }
 
     /// Like [`Self::await_terms`], for statistics, which wait for each term only once.
     pub(super) async fn await_new_terms(&self) {
+        self.pins.await_votes().await;
         let has_new = {
             let mut known = lock(&self.terms.known);
             self.drop_ended(&mut known) && known.terms.values().any(|term| !term.is_stuck)

@@ -150,7 +150,7 @@ impl ReplicaService {
         }
         let clock = self.replica.clock.read(now.wall).millis();
         self.replica
-            .vouch_for(key, now.monotonic, |held, copy_value| {
+            .vouch_for(key, now.monotonic, |held, copy_value, is_pinned| {
                 let held = held.map(|held| as_granted(held, clock));
                 let request = GrantRequest {
                     session,
@@ -159,7 +159,8 @@ impl ReplicaService {
                     expires_at: held.and_then(|held| held.expires_at),
                     is_writer: *wanted_lease == LeaseWanted::Written,
                 };
-                if held.is_some_and(|held| !may_serve(held, clock)) || !leases.grant(request) {
+                if is_pinned
+|| held.is_some_and(|held| !may_serve(held, clock)) || !leases.grant(request) {
                     return None;
                 }
                 let is_wanted = |bytes| {
@@ -240,6 +241,17 @@ impl ReplicaService {
                 (OperationRole::Notice | OperationRole::Hint, _) => continue,
                 (_, Some(key)) => self.hasher.hash(key),
                 _ if matches!(operation, Operation::Hold(_)) => ALL_KEYS,
+                // Its reply names the homes with standing grants.
+                _ if let Operation::Pin(call) = operation => {
+                    hashes.extend(unpack_hashes(call.hashes));
+                    continue;
+                }
+                _ if let Operation::Unpin(call) = operation => {
+                    hashes.extend(unpack_hashes(call.hashes));
+                    let written = unpack_hashes(call.hashes).filter(|_| is_active);
+                    reported.extend(written.map(|hash| (hash, true)));
+                    continue;
+                }
                 _ if let Operation::Report(call::Report { hashes: packed }) = operation => {
                     hashes.extend(unpack_hashes(packed));
                     for some in hashes.chunks(PREFETCH_KEYS) {

@@ -1,5 +1,6 @@
 //! Runs operations on this node's own records and hints, for peers and for this node itself.
 
+pub(crate) mod batches;
 mod differences;
 pub mod large;
 mod leases;
@@ -597,7 +598,7 @@ impl ReplicaService {
     }
 
     /// Whether an operation was sent to the homes that a key had in another ring, and the current
-    /// homes must answer it instead.
+    /// homes must answer it instead. A read of a pinned key is refused in the same way.
     pub(super) fn has_other_homes(
         &self,
         ring: &CallerRing,
@@ -606,6 +607,10 @@ impl ReplicaService {
     ) -> bool {
         let class = operation.class();
         if self.refuses_all() && class.role != OperationRole::Notice {
+            return true;
+        }
+        // The store itself refuses writes and promises.
+        if class.role == OperationRole::Read && self.replica.store.pin_of(key.hash).is_some() {
             return true;
         }
         if let Some(is_refused) = self.is_refused_by_loan(ring, operation, key) {

@@ -49,6 +49,13 @@ impl ReplicaService {
 
     async fn edit_watches(&self, watcher: Watcher, edits: WatchEdits) -> Option<WatchReply> {
         let watches = &self.leases.watches;
+        let store = &self.replica.store;
+        let is_pinned =
+            |wanted: &WantedWatch| store.pin_of(self.hasher.hash(&wanted.key)).is_some();
+        if edits.wanted.iter().any(is_pinned) {
+            // Otherwise a write that was acknowledged before the watch would end it.
+            self.replica.pins.await_votes().await;
+        }
         let session = watches.with_host(|host, now| {
             edits
                 .dropped
@@ -91,7 +98,7 @@ impl ReplicaService {
         }
         let mut state = self
             .replica
-            .vouch_for(key, self.clock.monotonic(), |held, _| {
+            .vouch_for(key, self.clock.monotonic(), |held, _, _| {
                 watches.with_host(|host, now| {
                     host.add(writer, key.hash, wanted, now, watches.bytes_max())
                 })?;

@@ -43,6 +43,10 @@ impl Transactions {
     /// Runs the transactions of a queue until it is empty. Boxed, because it may start the task of another queue.
     pub(super) fn serve(self, queue: QueueId) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            if self.0.queues.is_gathering(queue) {
+                // Lets all connections that are ready add their transactions first.
+                tokio::task::yield_now().await;
+            }
             while let Some(mut first) = self.0.queues.pop(queue) {
                 // Otherwise the locks of each group would keep the next transactions from running directly, for ever.
                 if let Some(result) = self
@@ -74,6 +78,9 @@ impl<'a> CommitGroup<'a> {
     /// Ends when each transaction has its reply or is in a queue again.
     async fn run(&mut self) {
         self.fill();
+        if self.tickets[0].suits_pins {
+            Box::pin(self.run_pinned()).await;
+        }
         loop {
             let now = self.transactions.0.node.env.clock.monotonic();
             self.fail(UpdateError::Overloaded, |ticket| now >= ticket.until);
@@ -162,7 +169,7 @@ impl<'a> CommitGroup<'a> {
         }
     }
 
-    fn fail(&mut self, error: UpdateError, is_affected: impl Fn(&Ticket) -> bool) {
+    pub(super) fn fail(&mut self, error: UpdateError, is_affected: impl Fn(&Ticket) -> bool) {
         for ticket in self.tickets.extract_if(.., |ticket| is_affected(ticket)) {
             if error == UpdateError::Locked && ticket.work.is_of_term() {
                 // It may wait for longer than a term does.

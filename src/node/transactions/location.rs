@@ -57,6 +57,14 @@ impl Transactions {
         let runner = match (known, busy.first()) {
             (Some(known), _) => self.or_successor(known),
             (None, None) => return Location::Any,
+            // Their groups share their pins, and need no term for that.
+            (None, Some(_))
+                if (work.steps.is_some() || work.only_sets())
+                    && self.has_pins()
+                    && work.suits_pins() =>
+            {
+                return Location::Any;
+            }
             (None, Some(_)) if self.may_run_terms() => Some(node.self_tag),
             (None, Some(key)) => self.first_home(*key),
         };

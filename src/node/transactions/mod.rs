@@ -44,13 +44,14 @@
 //!
 //! Transactions of one node that share a key wait in one queue (`queues.rs`) and are committed as a group (`group.rs`), which
 //! is one transaction to the homes. Groups wait for each other's locks (`locks.rs`). A transaction that only reads usually
-//! needs no locks (`snapshot.rs`), and neither does a short one on a node that is alone (`direct.rs`). Keys that a script
-//! declares but has never used are not locked (`key_usage.rs`).
+//! needs no locks (`snapshot.rs`), and neither does a short one: it takes pins (`batch/`), or nothing on a node that is alone
+//! (`direct.rs`). Keys that a script declares but has never used are not locked (`key_usage.rs`).
 //!
 //! Nodes do not take turns on busy keys. They send such transactions to one member (`location.rs`, `sender.rs`, `forwarded.rs`), whose
 //! groups keep their locks for a term (`term.rs`): see [`quorate_protocol::runner`].
 
 mod allowance;
+mod batch;
 mod commit;
 mod cuts;
 mod direct;
@@ -90,6 +91,8 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub use self::allowance::TransactionSize;
+use self::batch::{BatchSlots, SetQueue};
+pub(crate) use self::batch::{KeyWrite, RecordWriter, WeakRecordWriter};
 use self::kept_values::KeptValues;
 use self::key_usage::UsedKeys;
 pub(crate) use self::plain_reads::PlainReader;
@@ -114,6 +117,9 @@ counters! {
     pub(crate) struct TransactionStats {
         committed = "transactions", "Transactions on several keys that have changed something";
         groups = "transaction_groups", "Groups in which transactions on several keys were committed";
+        batches = "batches", "Groups of transactions or pipelined commands that were committed with pins instead of locks";
+        batches_decided = "batches_decided", "Batches that needed their decision record, because a home did not vote for them in time";
+        batches_recovered = "batches_recovered", "Batches that this member had to end itself, because their coordinator was silent";
         repeated = "transactions_repeated", "Attempts of transactions on several keys that others have prevented";
         reruns = "transaction_reruns", "Times that a transaction was evaluated again because a script had used undeclared keys";
         sent = "transactions_sent", "Transactions on busy keys that another member has run for this node";
@@ -132,6 +138,9 @@ struct Inner {
     queues: Queues,
     slots: Arc<Slots>,
     term_slots: Arc<Slots>,
+    batch_slots: Arc<BatchSlots>,
+    record_writer: WeakRecordWriter,
+    sets: SetQueue,
     witnesses: Mutex<cuts::Witnesses>,
     shunned: Mutex<ShunnedRunners<Instant>>,
     /// Set while this node may know of a busy key, so that single updates need not look.
@@ -178,7 +187,11 @@ impl From<UpdateError> for RetryReason {
 }
 
 impl Transactions {
-    pub(crate) fn new(node: Arc<NodeContext>, updater: Updater) -> Self {
+    pub(crate) fn new(
+        node: Arc<NodeContext>,
+        updater: Updater,
+        record_writer: WeakRecordWriter,
+    ) -> Self {
         let this = Self(Arc::new(Inner {
             queues: Queues::new(node.hasher),
             forwarded: ByteSemaphore::new(
@@ -187,6 +200,9 @@ impl Transactions {
                 forwarded::WAITING_BYTES_MAX,
             ),
             kept_values: KeptValues::new(&node.memory),
+            batch_slots: BatchSlots::new(&node.memory),
+            record_writer,
+            sets: SetQueue::default(),
             node,
             updater,
             slots: Arc::default(),
@@ -209,6 +225,8 @@ impl Transactions {
         if let Some(service) = &this.0.node.service {
             let ending = this.clone().end_awaited_terms(Arc::clone(&service.replica));
             tasks.spawn_named("the closer of terms", Box::pin(ending));
+            let recovering = this.clone().recover_batches(Arc::clone(service));
+            tasks.spawn_named("the closer of batches", Box::pin(recovering));
         }
         this
     }
@@ -217,6 +235,11 @@ impl Transactions {
     #[must_use]
     pub(crate) fn metrics(&self) -> Vec<Metric> {
         self.0.stats.metrics()
+    }
+
+    /// Resolves when the homes have stored what this node's transactions have committed so far.
+    pub async fn until_stored(&self) {
+        self.0.batch_slots.until_stored().await;
     }
 
     pub(crate) fn unlocking(&self) -> &Unlocking {
@@ -242,6 +265,9 @@ impl Transactions {
         if let Some(reply) = self.run_directly(&mut work, until).await? {
             return Ok(reply);
         }
+        if work.is_short_pipeline() && !(self.has_pins() && work.suits_pins()) {
+            return Ok(Reply::NoArray);
+        }
         work.place = self.place(&work);
         if let Location::Runner(runner) = work.place {
             if runner != self.0.node.self_tag {
@@ -265,7 +291,10 @@ impl Transactions {
         }
         self.0.key_usage.predict(&mut work);
         let (reply_to, reply) = reply_channel();
-        self.enqueue(Ticket::new(work, env.clock.monotonic(), until, reply_to));
+        let mut ticket = Ticket::new(work, env.clock.monotonic(), until, reply_to);
+        ticket.suits_pins =
+            !ticket.work.is_of_term() && self.has_pins() && ticket.work.suits_pins();
+        self.enqueue(ticket);
         // Without a reply, the node is stopping.
         reply.await.unwrap_or(Err(UpdateError::Uncertain))
     }

@@ -1,7 +1,8 @@
 //! Transactions of one node that use the same keys wait in one queue, not at the homes of these keys.
 //!
 //! A transaction joins the oldest queue that has one of its keys, and draws later users of all its keys there. Two queues may
-//! still have a key in common; its lock keeps them apart. Admission control limits how many transactions wait.
+//! still have a key in common; its lock keeps them apart. Batches that are ready at the same time share a queue in any case.
+//! Admission control limits how many transactions wait.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -10,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::batch::{GATHERED_BYTES_MAX, GATHERED_KEYS_MAX};
 use super::work::{Location, Work};
 use crate::consensus::{ReplyTo, UpdateError};
 use crate::trace::{self, Wait};
@@ -21,11 +23,17 @@ use quorate_core::model::{KeyHasher, lock};
 pub(super) struct QueueId(u64);
 
 /// A transaction that has no reply yet.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Ticket {
     pub(super) work: Work,
     pub(super) until: Instant,
     /// True if the transaction must be a group of its own.
     pub(super) is_alone: bool,
+    /// True while the transaction may take pins instead of locks.
+    pub(super) suits_pins: bool,
+    /// True if the transaction may join a queue with which it shares no key, and if it has.
+    may_gather: bool,
+    pub(super) is_gathered: bool,
     /// When the transaction was last queued.
     queued_at: Instant,
     reply_to: ReplyTo,
@@ -45,6 +53,8 @@ struct OpenQueues {
     /// Wakes the terms that wait for the next transaction of their queue.
     bells: BTreeMap<QueueId, Arc<Notify>>,
     last: QueueId,
+    /// A queue of batches that has not begun, with the number of its keys and the size of its commands.
+    gathering: Option<(QueueId, usize, usize)>,
 }
 
 /// By the hash of a key.
@@ -79,6 +89,9 @@ impl Ticket {
     pub(super) const fn new(work: Work, now: Instant, until: Instant, reply_to: ReplyTo) -> Self {
         Self {
             is_alone: work.notes_writes,
+            suits_pins: false,
+            may_gather: true,
+            is_gathered: false,
             work,
             until,
             queued_at: now,
@@ -97,6 +110,13 @@ impl Ticket {
     pub(super) fn reply(mut self, result: Result<Reply, UpdateError>) {
         self.reply_to.waits.add_all(trace::current_waits());
         self.reply_to.send(result);
+    }
+
+    /// Prepares the transaction for a queue with only those that share its keys.
+    pub(super) fn leave_gathering(&mut self) {
+        self.may_gather = false;
+        self.is_gathered = false;
+        self.claim = None;
     }
 
     /// Nothing was done, and the transaction is to run elsewhere.
@@ -118,6 +138,22 @@ impl Ticket {
     }
 }
 
+impl OpenQueues {
+    /// The queue that a batch of this size joins to share its messages. `None`: it begins the next one.
+    fn gather(&mut self, more_keys: usize, more_bytes: usize) -> Option<QueueId> {
+        if let Some((queue, keys, bytes)) = &mut self.gathering
+            && *keys + more_keys <= GATHERED_KEYS_MAX
+            && *bytes + more_bytes <= GATHERED_BYTES_MAX
+        {
+            *keys += more_keys;
+            *bytes += more_bytes;
+            return Some(*queue);
+        }
+        self.gathering = Some((QueueId(self.last.0 + 1), more_keys, more_bytes));
+        None
+    }
+}
+
 impl Queues {
     pub(super) fn new(hasher: KeyHasher) -> Self {
         Self {
@@ -131,7 +167,11 @@ impl Queues {
     pub(super) fn push(&self, mut ticket: Ticket) -> Option<QueueId> {
         let hashes = self.hashes(&ticket.work);
         let mut open = lock(&self.open);
-        let found = self.oldest(&open, &hashes);
+        let mut found = self.oldest(&open, &hashes);
+        if found.is_none() && ticket.suits_pins && ticket.may_gather {
+            found = open.gather(hashes.len(), ticket.work.bytes);
+            ticket.is_gathered = found.is_some();
+        }
         open.last.0 += u64::from(found.is_none());
         let queue = found.unwrap_or(open.last);
         ticket.claim = Some(self.claim(queue, hashes));
@@ -155,9 +195,18 @@ impl Queues {
         is_oldest
     }
 
+    /// Whether further batches may still join a queue.
+    pub(super) fn is_gathering(&self, queue: QueueId) -> bool {
+        lock(&self.open)
+            .gathering
+            .is_some_and(|(gathering, ..)| gathering == queue)
+    }
+
     /// Takes the first transaction of a queue. If there is none, closes the queue.
     pub(super) fn pop(&self, queue: QueueId) -> Option<Ticket> {
         let mut open = lock(&self.open);
+        open.gathering
+            .take_if(|(gathering, ..)| *gathering == queue);
         let first = open.waiting.get_mut(&queue)?.pop_front();
         if first.is_none() {
             open.waiting.remove(&queue);
@@ -203,6 +252,7 @@ impl Queues {
             return;
         };
         let is_of_term = group.first().is_some_and(|first| first.work.is_of_term());
+        let suits_pins = group.first().is_some_and(|first| first.suits_pins);
         let mut keys = 0;
         let mut bytes = 0;
         let fitting = group.iter().chain(&*waiting).take_while(|ticket| {
@@ -210,6 +260,7 @@ impl Queues {
             bytes += ticket.work.bytes;
             !ticket.is_alone
                 && ticket.work.is_of_term() == is_of_term
+                && (ticket.suits_pins || !suits_pins)
                 && keys <= keys_max
                 && bytes <= GROUP_BYTES_MAX
         });

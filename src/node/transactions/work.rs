@@ -56,6 +56,8 @@ pub(crate) struct Work {
     /// Set if the transaction stands for commands that can also run singly. It is then refused if its replies have more
     /// bytes than this, or if it reaches a limit that they would not.
     pub(crate) replies_max: Option<usize>,
+    /// Set if they are the commands of a pipeline: how many steps they take if they run singly.
+    pub(crate) steps: Option<usize>,
     pub(super) messenger: Arc<dyn Messenger>,
     /// True if the transaction fills in [`Notes::written`], and therefore joins no group.
     pub(crate) notes_writes: bool,
@@ -116,6 +118,8 @@ pub(crate) struct Notes {
     pub(super) first_message: Option<(u64, u64)>,
     /// Set if nothing was done, and the transaction is to run in this place.
     pub(super) redirect: Option<Location>,
+    /// Whether the transaction was committed with pins.
+    pub(crate) was_pinned: bool,
     /// The keys that the transaction has changed, as they were right afterwards.
     pub(crate) written: BTreeMap<Bytes, Sighting>,
 }
@@ -194,6 +198,7 @@ impl Work {
             keys_max: super::KEYS_MAX,
             grown_before: 0,
             replies_max: None,
+            steps: None,
             messenger,
             notes_writes: false,
             is_update: false,

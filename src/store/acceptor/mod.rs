@@ -1,6 +1,7 @@
 //! The acceptor of `CASPaxos` updates: promises a ballot, and accepts a state under one.
 
 pub(crate) mod lineages;
+pub(crate) mod pins;
 pub(crate) mod promises;
 
 use std::time::Duration;
@@ -85,6 +86,11 @@ impl Store {
         let floor = forgotten.max(oldest(now.millis()));
         if ballot <= floor {
             return Promised::Refused { by: floor };
+        }
+        if let Some(pin) = group.pins.of(key.hash) {
+            return Promised::Refused {
+                by: pin.ballot.max(ballot),
+            };
         }
         let earlier = group.promises.of(key.hash);
         if let Some(by) = earlier.filter(|by| *by > ballot) {

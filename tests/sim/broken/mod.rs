@@ -886,7 +886,11 @@ fn serve_from(
         let mut late = pin!(late);
         let done = late.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         let Poll::Ready(response) = done else {
-            panic!("the response waits for something else");
+            // It waits for a pin. Its sender tries again, as if that had taken too long.
+            return Served {
+                answer: encoded(&Answer::Refused(Refusal::OtherRing)),
+                ..Served::acknowledged(&header)
+            };
         };
         out = response;
     }

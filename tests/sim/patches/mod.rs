@@ -20,7 +20,8 @@ fn each_breakage_within_nodes_has_a_patch_that_applies() {
     let all = Breakage::OF_RUNNERS
         .into_iter()
         .chain(Breakage::OF_LOGS)
-        .chain(Breakage::OF_LOANS);
+        .chain(Breakage::OF_LOANS)
+        .chain(Breakage::OF_BATCHES);
     assert_eq!(patched, Vec::from_iter(all.map(Some)));
 }
 
@@ -33,4 +34,5 @@ fn patched_breakages_are_noticed() {
     are_noticed_alone(Family::Queues, Breakage::OF_RUNNERS);
     are_noticed_alone(Family::Crashes, Breakage::OF_LOGS);
     are_noticed_alone(Family::StandIns, Breakage::OF_LOANS);
+    are_noticed_alone(Family::Batches, Breakage::OF_BATCHES);
 }

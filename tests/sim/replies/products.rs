@@ -89,6 +89,13 @@ fn set_previous(nodes: &Nodes<'_>, is_previous: bool) {
     let cluster = nodes.ring.cluster();
     let proxy = cluster.tag(nodes.ring.proxies[0]);
     cluster.network.set_previous(proxy, is_previous);
+    let own = if is_previous {
+        crate::previous::WIRE_VERSION
+    } else {
+        quorate::wire::WIRE_VERSION
+    };
+    let status = cluster.status(nodes.ring.proxies[0]).unwrap();
+    status.replica.versions.set_own(own);
 }
 
 /// Delivers twenty entries to a consumer with a long name, and returns the memory of the stream.

@@ -6,5 +6,6 @@ pub(crate) mod disk;
 pub(crate) mod faults;
 pub(crate) mod full;
 pub(crate) mod gossip;
+pub(crate) mod mishaps;
 pub(crate) mod network;
 pub(crate) mod sidecars;

@@ -22,6 +22,7 @@ use quorate::wire::{
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::capacity::Capacities;
+use super::mishaps::Mishaps;
 use crate::breakage::Breakage;
 use crate::broken::{
     Cache, LatestReplies, Sent, Served, broken_call, broken_request, broken_response, broken_serve,
@@ -85,6 +86,7 @@ pub(crate) struct State {
     pub(crate) lost_bulk: BTreeSet<(NodeTag, NodeTag)>,
     /// This node gets no replies about the decision records of terms.
     pub(crate) in_doubt: Option<NodeTag>,
+    pub(crate) mishaps: Option<Mishaps>,
     /// Requests are never duplicated, as over QUIC.
     is_once: bool,
 }
@@ -150,6 +152,7 @@ impl Network {
             lost_keys: BTreeSet::new(),
             lost_bulk: BTreeSet::new(),
             in_doubt: None,
+            mishaps: None,
             is_once: false,
             calls: None,
             rng: SeededRng::from_seed(seed ^ 0x006e_6574),
@@ -295,6 +298,7 @@ impl Network {
         state.lost_keys.clear();
         state.lost_bulk.clear();
         state.in_doubt = None;
+        state.mishaps = None;
         state.weather = Weather::USUAL;
         for peer in state.peers.values_mut() {
             peer.is_paused = false;
@@ -334,8 +338,24 @@ impl Network {
     /// Delivers a request and returns the response. Never completes if either is lost.
     async fn carry(&self, from: NodeTag, to: NodeTag, lane: Lane, request: Bytes) -> Bytes {
         let [is_lost, is_unanswered] = self.lock().loses_by_key(from, &request);
+        let delays = {
+            let state = self.lock();
+            state
+                .mishaps
+                .map(|mishaps| mishaps.delays(&request, &state.rng))
+        };
+        let be_late = async |way: usize| {
+            if let Some(delay) = delays
+                .map(|both| both[way])
+                .filter(|delay| !delay.is_zero())
+            {
+                sleep(delay).await;
+            }
+        };
         if !is_lost {
+            be_late(0).await;
             let response = self.carry_any(from, to, lane, request).await;
+            be_late(1).await;
             if !is_unanswered {
                 return response;
             }

@@ -27,7 +27,8 @@ fn nothing_that_was_released_has_disappeared() {
 }
 
 /// What the changelog lists under *Breaking*.
-const REMOVED: [&str; 9] = [
+const REMOVED: [&str; 10] = [
+    "setting pipeline_order",
     "metric quorate_transactions_not_atomic_total",
     "metric quorate_split_writes_total",
     "metric quorate_hints_kept_total",

@@ -55,6 +55,17 @@ pub struct Call {
 }
 
 impl History {
+    /// A write that has succeeded although an earlier one of its pipeline has failed.
+    pub fn write_after_failure(&self) -> Option<&Entry> {
+        let has_failed = |entry: &&Entry| entry.result().is_none() && !entry.has_met_limit();
+        self.entries.iter().enumerate().find_map(|(place, entry)| {
+            let mut failed = self.entries[..place].iter().filter(has_failed);
+            let is_wrong = entry.result().is_some()
+                && failed.any(|earlier| entry.depends_on(earlier, &self.keys));
+            is_wrong.then_some(entry)
+        })
+    }
+
     /// One line for each request, with its places in `order`.
     pub fn show(&self, order: &[usize]) -> String {
         let lines = self.entries.iter().enumerate().map(|(number, entry)| {
@@ -72,9 +83,34 @@ impl Entry {
         self.reply.as_ref().filter(|reply| !is_failure(reply))
     }
 
+    /// Whether it was refused because an earlier write of its pipeline has failed.
+    pub fn follows_failure(&self) -> bool {
+        self.reply.as_ref().is_some_and(|reply| {
+            show(reply).contains("an earlier write of this pipeline has failed")
+        })
+    }
+
     /// Whether it has failed with the promise that it has no effect.
     pub fn is_refused(&self) -> bool {
         matches!(&self.reply, Some(Reply::Error(text)) if text.contains("nothing was changed"))
+    }
+
+    /// Whether both are writes of one pipeline, so that this one must not take effect unless the earlier one does. Writes of one
+    /// key are in progress together, and each has its own result.
+    pub fn depends_on(&self, earlier: &Self, keys: &[String]) -> bool {
+        let names = |entry: &Self, key| {
+            entry
+                .request
+                .calls()
+                .iter()
+                .any(|call| call.meant.contains(key))
+        };
+        (self.client, self.sent.number) == (earlier.client, earlier.sent.number)
+            && self.request.may_write()
+            && earlier.request.may_write()
+            && !keys
+                .iter()
+                .any(|key| names(self, key) && names(earlier, key))
     }
 
     /// Whether it is a `SET` that has met another write while a home was silent.
@@ -90,10 +126,9 @@ impl Entry {
             }
             (_, reply) => reply.as_ref(),
         };
-        let mut calls = self.request.calls().iter();
         self.has_limits
             && matches!(error, Some(Reply::Error(text)) if text.starts_with("TOOBIG ") || text.starts_with(OUT_OF_MEMORY))
-            && calls.any(|call| parse(&call.meant).is_some_and(|multi_key| !multi_key.is_read()))
+            && self.request.may_write()
     }
 }
 
@@ -108,6 +143,11 @@ impl Request {
             Self::Watch(_) => &[],
             Self::Exec(calls) => calls,
         }
+    }
+
+    fn may_write(&self) -> bool {
+        let mut calls = self.calls().iter();
+        calls.any(|call| parse(&call.meant).is_some_and(|multi_key| !multi_key.is_read()))
     }
 
     /// What is sent. The reply to the last command is the reply to the request.

@@ -60,7 +60,10 @@ impl Tally {
         self.names.extend(calls.map(|call| call.sent[0].clone()));
         let failures = history.entries.iter().filter(|of| of.result().is_none());
         let (excused, failed): (Vec<_>, Vec<_>) = failures.partition(|of| {
-            of.may_fail || of.has_met_limit() || (sets == Sets::MayRace && of.has_raced())
+            of.may_fail
+                || of.follows_failure()
+                || of.has_met_limit()
+                || (sets == Sets::MayRace && of.has_raced())
         });
         self.raced += excused.iter().filter(|of| of.has_raced()).count() as u64;
         self.limited += excused.iter().filter(|of| of.has_met_limit()).count() as u64;
@@ -69,6 +72,14 @@ impl Tally {
             self.failed += 1;
             let example = format!("a request failed: {first}\n{}", history.show(&[]));
             keep_shorter(&mut self.examples[1], example);
+        }
+        if let Some(write) = history.write_after_failure() {
+            self.wrong += 1;
+            let example = format!(
+                "a write has followed one that has failed: {write}\n{}",
+                history.show(&[])
+            );
+            return keep_shorter(&mut self.examples[0], example);
         }
         let Err(longest) = search::explain(history) else {
             return;

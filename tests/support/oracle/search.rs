@@ -1,8 +1,8 @@
 //! Searches for a serial order that explains a history: depth first, and never twice from the same state.
 //!
-//! - A request that was answered before another was sent comes first. So does the earlier of two requests of a pipeline that
-//!   share a key.
-//! - A request that has failed may take effect at any later time, or never. One that has met a limit has no effect.
+//! - A request that was answered before another was sent comes first. So does the earlier of two requests of a pipeline.
+//! - A request that has failed may take effect at any later time, or never, but not without the writes before it in its pipeline.
+//!   One that has met a limit has no effect.
 //! - `WATCH` takes one step for each key.
 //! - `EXEC` must abort if a watched key has changed, and must commit if nobody has written to one. It may do either if a key
 //!   was overwritten with what it held, or was created and deleted again.
@@ -67,9 +67,10 @@ fn steps(history: &History) -> Vec<Step> {
             keys.retain(|key| action.names(key));
             let comes_first = |earlier: &Step| {
                 let other = &history.entries[earlier.entry];
-                let shares_key = earlier.keys.iter().any(|key| keys.contains(key));
-                let is_queued = other.client == entry.client && shares_key;
-                earlier.reply.is_some() && (other.ended.number < entry.sent.number || is_queued)
+                if earlier.reply.is_none() {
+                    return !entry.has_limits && entry.depends_on(other, &history.keys);
+                }
+                other.ended.number < entry.sent.number || other.client == entry.client
             };
             let after = (0..steps.len()).filter(|earlier| comes_first(&steps[*earlier]));
             steps.push(Step {

@@ -23,15 +23,18 @@ pub enum Mix {
     Large,
     /// The same, and some pipelines are so long that they become transactions. Half of the rounds have large values.
     Pipelined,
+    /// Short pipelines of plain commands on three strings, which mostly take pins.
+    Batches,
 }
 
 impl Mix {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Dense,
         Self::OneKey,
         Self::Everything,
         Self::Large,
         Self::Pipelined,
+        Self::Batches,
     ];
 }
 
@@ -72,7 +75,10 @@ impl<'a> Round<'a> {
             let more = ["b", "c"].iter().take(*draw.one_of(&[0, 1, 1, 1, 2]));
             draw.keys.extend(more.map(|key| format!("{prefix}{key}")));
         }
-        if mix != Mix::Dense && draw.below(3) > 0 {
+        if mix == Mix::Batches {
+            draw.keys
+                .extend(["b", "c"].map(|key| format!("{prefix}{key}")));
+        } else if mix != Mix::Dense && draw.below(3) > 0 {
             // Streams are the last type.
             draw.value_type = draw.below(TYPES.len() - usize::from(!table.has("XADD")));
         }
@@ -154,6 +160,7 @@ impl Draw<'_> {
     /// One pipeline, or the two of a transaction with `WATCH`.
     fn turn(&self) -> Vec<Vec<Request>> {
         match (self.mix, self.below(8)) {
+            (Mix::Batches, kind) => vec![self.batch(BATCHES[kind])],
             // To Redis, `PFCOUNT` is a write, and a change of a consumer group is none.
             (Mix::Everything, 0)
                 if !["hyperloglog", "stream"].contains(&TYPES[self.value_type].0) =>
@@ -166,6 +173,21 @@ impl Draw<'_> {
                 vec![(0..2 + self.below(2)).map(|_| self.request()).collect()]
             }
             _ => vec![vec![self.request()]],
+        }
+    }
+
+    /// A pipeline of some of these commands. They go through the keys in turn.
+    fn batch(&self, templates: &[&str]) -> Vec<Request> {
+        let mut keys = self.shuffled_keys();
+        let mut call = || {
+            keys.rotate_left(1);
+            Call::plain(self.fill(self.one_of::<&str>(templates), &keys))
+        };
+        let calls = Vec::from_iter((0..=self.below(4)).map(|_| call()));
+        if self.below(5) == 0 {
+            vec![Request::Exec(calls)]
+        } else {
+            calls.into_iter().map(Request::One).collect()
         }
     }
 
@@ -288,6 +310,23 @@ const DENSE: &[&str] = &[
     "INCR $k",
     "DEL $k",
     "SET $k $v NX",
+];
+const BATCHES: [&[&str]; 8] = [
+    &["SET $k $v"],
+    &["SET $k $v", "MSET $k $v $k $v", "MSET $k $v $k $v $k $v"],
+    &["GET $k"],
+    &["GET $k", "MGET $k $k", "MGET $k $k $k"],
+    &["GET $k", "MGET $k $k $k", "EXISTS $k $k"],
+    &["SET $k $v", "GET $k"],
+    &["INCR $k"],
+    &[
+        "SET $k $v",
+        "GET $k",
+        "INCR $k",
+        "DEL $k $k",
+        "MGET $k $k",
+        "SET $k $v EX $ts",
+    ],
 ];
 const LIFETIMES: &[&str] = &[
     "EXPIRE $k $ts",

@@ -5,6 +5,7 @@
 #[macro_use]
 mod define;
 
+mod batches;
 mod channels;
 mod clients;
 mod keyspace;
@@ -16,8 +17,8 @@ mod ring;
 mod updates;
 
 pub use self::{
-    channels::*, clients::*, keyspace::*, leases::*, nodes::*, records::*, repair::*, ring::*,
-    updates::*,
+    batches::*, channels::*, clients::*, keyspace::*, leases::*, nodes::*, records::*, repair::*,
+    ring::*, updates::*,
 };
 use super::{Answer, Refusal};
 

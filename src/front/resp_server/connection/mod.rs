@@ -363,6 +363,10 @@ impl<'a> Connection<'a> {
         let polled = self.executor.output.polled();
         // Boxed: an idle connection needs none of its state.
         let next = pin_in_place(|| self.process()).await;
+        if self.executor.plan.failed.is_some() {
+            let has_begun_request = self.has_begun_request();
+            self.executor.end_failure(has_begun_request).await;
+        }
         let has_waited = self.executor.output.polled() != polled;
         let is_last = (ends && !self.expects_more()) || ending.is_overdue();
         if ends && !is_last {

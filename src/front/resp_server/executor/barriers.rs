@@ -143,7 +143,7 @@ impl Executor<'_> {
 
     /// Whether transactions and messages may go into the plan. A node that is alone has no round trips to save.
     fn plans_barriers(&self) -> bool {
-        self.local.is_none() && !self.is_ordered && !self.is_strict() && !self.listening.is_active()
+        self.local.is_none() && !self.is_ordered && !self.listening.is_active()
     }
 }
 

@@ -77,6 +77,9 @@ impl Executor<'_> {
         if !self.begin_alone(super::WORK_OF_UPDATES).await {
             return Next::Close;
         }
+        if self.refuses_after_failure(kind, kind.is_write()) {
+            return Next::Go;
+        }
         let begun = clock.monotonic();
         let micros = clock.wall_micros();
         let since = *self.waits_since.get_or_insert(micros);
@@ -129,6 +132,11 @@ impl Executor<'_> {
         if matches!(command, Blocking::Replicas(..)) && result == Ok(Reply::integer(all - 1)) {
             self.written.clear();
         }
+        if let Err(error) = result
+            && kind.is_write()
+        {
+            self.on_failed_write(error);
+        }
         self.output.is_shed |= result == Err(RequestError::Overloaded);
         let reply = result.unwrap_or_else(|error| Reply::Error(self.retry().error(error)));
         let is_ok = self.replier().send(&reply).await;
@@ -157,6 +165,7 @@ impl Executor<'_> {
         }
         let mut copies = SavedCopies::new(keys, self.acknowledged_copies());
         PopProgress::Waiting(BlockedWait::Other(Awaited(Box::pin(async move {
+            shared.coordinator.transactions().until_stored().await;
             loop {
                 let count = copies
                     .count(shared.coordinator.node(), shared.facts.restart())

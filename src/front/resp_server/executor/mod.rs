@@ -1,5 +1,6 @@
 //! Runs the commands of a connection and collects their replies.
 
+mod after_failure;
 pub(crate) mod barriers;
 mod blocking;
 pub(crate) mod client;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::warn;
 
 use self::blocking::Blocking;
@@ -97,6 +99,8 @@ pub(super) struct Executor<'a> {
     pub(super) last_ids: Option<Vec<EntryId>>,
     pub(super) reached: Reached,
     written: Written,
+    /// Since when writes are refused because an earlier one has failed.
+    failed_since: Option<Instant>,
 }
 
 impl<'a> Executor<'a> {
@@ -133,6 +137,7 @@ impl<'a> Executor<'a> {
             session,
             tally: Tally::default(),
             written: Written::default(),
+            failed_since: None,
             metering,
             plan: Plan::new(Arc::clone(&shared.memory.plans)),
             output,
@@ -165,6 +170,7 @@ impl Executor<'_> {
         self.polled = self.output.polled();
         self.meter_input(now.monotonic);
         self.local = self.shared.coordinator.local();
+        self.follow_failure();
         self.checked_tags.clear();
         self.select();
         now
@@ -226,7 +232,6 @@ impl Executor<'_> {
             && !self.listening.is_active()
             && !self.is_tracking()
             && !self.is_ordered
-            && !self.is_strict()
             && !self.shared.channels.is_monitored();
         let (kind, command) = match command {
             Ok(Command::Data(kind, command)) if is_plain && let Some(plain) = command.plain() => {
@@ -366,6 +371,7 @@ impl Executor<'_> {
             }
             return Box::pin(self.run_blocking(command.kind(), blocking)).await;
         }
+        let may_write = command.may_write();
         match command {
             Command::Data(kind, command) => self.run_on_keys(kind, command, bytes).await,
             Command::Session(kind, SessionCommand::Client(ClientCommand::Reply(replies))) => {
@@ -376,16 +382,20 @@ impl Executor<'_> {
                 if !self.begin_alone(WORK_OF_UPDATES).await {
                     return Next::Close;
                 }
-                let is_ok = Box::pin(self.run_fill(command)).await;
-                self.count(kind, is_ok);
+                if !self.refuses_after_failure(kind, may_write) {
+                    let is_ok = Box::pin(self.run_fill(command)).await;
+                    self.count(kind, is_ok);
+                }
             }
             Command::Ring(kind, command) => {
                 self.written.has_more |= matches!(command, RingCommand::Flush { .. });
                 if !self.begin_alone(WORK_OF_OTHERS).await {
                     return Next::Close;
                 }
-                let is_ok = Box::pin(self.run_ring(command)).await;
-                self.count(kind, is_ok);
+                if !self.refuses_after_failure(kind, may_write) {
+                    let is_ok = Box::pin(self.run_ring(command)).await;
+                    self.count(kind, is_ok);
+                }
             }
             Command::Server(kind, command) => {
                 if !self.begin_alone(WORK_OF_OTHERS).await {
@@ -529,8 +539,7 @@ impl Executor<'_> {
         command: DataCommand<'_>,
         bytes: usize,
     ) {
-        if self.is_strict() || (self.is_ordered && !(command.is_read() && self.plan.is_read_only()))
-        {
+        if self.is_ordered && !(command.is_read() && self.plan.is_read_only()) {
             self.flush().await;
             self.begin_again();
         }
@@ -544,11 +553,6 @@ impl Executor<'_> {
             }
             self.flush_if_full().await;
         }
-    }
-
-    /// Whether each command of a pipeline waits for the one before it.
-    fn is_strict(&self) -> bool {
-        self.config.levels.strict_order
     }
 
     /// Adds a command with few keys to the plan.
@@ -866,6 +870,7 @@ impl Executor<'_> {
             }
         };
         self.output.calls.current = waiting;
+        self.follow_failure();
         match ran {
             Some(sloppy_writes) => self.session.note_sloppy_writes(sloppy_writes),
             None => self.output.close(Closed::Killed),

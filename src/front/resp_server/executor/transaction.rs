@@ -73,8 +73,10 @@ impl Executor<'_> {
         let Some(multi_key) = command.multi_key() else {
             return false;
         };
+        self.flush().await;
+        let failed = self.plan.failed;
         match self.transact_one(multi_key).await {
-            Err(NotExecuted::Failed(error)) if has_no_effect(error) => {}
+            Err(NotExecuted::Failed(error)) if has_no_effect(error) => self.plan.failed = failed,
             Err(NotExecuted::Unfit(_)) => {}
             reply => {
                 self.send_result(kind, reply).await;
@@ -140,6 +142,10 @@ impl Executor<'_> {
         if commands.is_empty() && watched.is_empty() {
             return Ok(Vec::new());
         }
+        let may_write = commands.iter().any(|(_, multi_key)| !multi_key.is_read());
+        if let Some(failed) = self.plan.failed.filter(|_| may_write) {
+            return Err(NotExecuted::Failed(RequestError::AfterFailure(failed)));
+        }
         let coordinator = &self.shared.coordinator;
         // The replies may contain the values.
         let mut held = 0;
@@ -193,7 +199,12 @@ impl Executor<'_> {
                     | UpdateError::Mergeable,
                 ),
             ) => Err(NotExecuted::Unfit(error_text(error))),
-            Err(error) => Err(NotExecuted::Failed(error)),
+            Err(error) => {
+                if may_write {
+                    self.on_failed_write(error);
+                }
+                Err(NotExecuted::Failed(error))
+            }
         }
     }
 }

@@ -60,14 +60,11 @@ impl Plan {
 
     /// The next commands are those of an `EXEC`, of which at most one has a key.
     pub(crate) fn begin_exec(&mut self, commands: usize) {
-        self.barrier(Barrier::Fence);
-        self.replies
-            .extend([Planned::Fence, Planned::BeginArray(commands)]);
+        self.replies.push(Planned::BeginArray(commands));
     }
 
     pub(crate) fn end_exec(&mut self) {
-        self.barrier(Barrier::Fence);
-        self.replies.extend([Planned::EndArray, Planned::Fence]);
+        self.replies.push(Planned::EndArray);
     }
 
     fn barrier(&mut self, barrier: Barrier) -> usize {

@@ -27,7 +27,9 @@ use quorate_core::model::{Database, Lead, Millis};
 use quorate_core::resp::Protocol;
 use quorate_env::{BudgetShare, ByteBudget};
 use quorate_net::LARGE_BYTES;
-use quorate_node::coordinator::{CommandPart, Coordinator, Outcome, Stream, WINDOW_MAX};
+use quorate_node::coordinator::{
+    CommandPart, Coordinator, FailedWrite, Outcome, Stream, WINDOW_MAX,
+};
 
 /// What a plan runs with.
 pub(super) struct RunContext<'a> {
@@ -63,6 +65,8 @@ pub(super) struct Plan {
     replies: Vec<Planned>,
     /// Whether the plan has a command that writes.
     has_writes: bool,
+    /// `Some`: a write has failed, and the client has sent the present input without knowing that.
+    pub(super) failed: Option<FailedWrite>,
     /// Whether consecutive queries of one key use the same read.
     shares_reads: bool,
     /// The number of planned updates whose replies may contain a value.
@@ -83,8 +87,6 @@ enum Planned {
     },
     Error(String),
     Simple(&'static str),
-    /// No reply, for a step that only keeps an order.
-    Fence,
     /// Drops the replies from here to the next `Unmute`: see `CLIENT REPLY`.
     Mute,
     Unmute,
@@ -126,6 +128,7 @@ impl Plan {
             queries: Vec::new(),
             replies: Vec::new(),
             has_writes: false,
+            failed: None,
             shares_reads: true,
             values: 0,
             values_max: ValuesMax::default(),
@@ -480,7 +483,8 @@ impl Plan {
             .map(|step| step.request(&buffer, &shared, levels, &queries, &mut updating));
         let part_of = |number: usize| steps[number].part;
         let mut stream = coordinator.stream(&mut requests, room);
-        stream.keep_read_order(&part_of);
+        stream.keep_order(&part_of);
+        stream.set_failed(self.failed);
         stream.set_window(window);
         stream.allow_combining();
         let mut run = Run {
@@ -506,6 +510,7 @@ impl Plan {
         run.output.release();
         self.values_max = self.values_max.after(run.replied_bytes > VALUES_BYTES_MAX);
         self.read_bytes = run.read_bytes;
+        self.failed = run.stream.failed();
         let sloppy_writes = run.stream.sloppy_writes();
         drop(run);
         drop(updating);

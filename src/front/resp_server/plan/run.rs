@@ -28,7 +28,6 @@ impl Run<'_, '_> {
                 Planned::Command { kind, shape, steps } => self.command(kind, shape, steps).await,
                 Planned::Error(text) => self.reply().error(&text),
                 Planned::Simple(text) => self.reply().simple(text),
-                Planned::Fence => drop(Box::pin(self.stream.next()).await),
                 Planned::Mute => self.output.mute(),
                 Planned::Unmute => self.output.unmute(true),
                 Planned::BeginArray(length) => {

@@ -37,6 +37,7 @@ pub(crate) const fn has_no_effect(error: RequestError) -> bool {
         RequestError::Read(_)
             | RequestError::Contended
             | RequestError::Overloaded
+            | RequestError::AfterFailure(_)
             | RequestError::Update(
                 Refused(_) | NotApplied(_) | Busy | Locked | Overloaded | Unanswered
             )

@@ -16,8 +16,6 @@ pub struct LevelRules {
     pub sloppy: bool,
     /// Overrides `sloppy` for keys that begin with a prefix.
     pub sloppy_keyspaces: Keyspaces<bool>,
-    /// Whether each command of a pipeline waits for the one before it.
-    pub strict_order: bool,
 }
 
 /// The listener that a client connected to.

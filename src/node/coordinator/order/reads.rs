@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::waves::is_full_barrier;
 use crate::context::NodeContext;
 use crate::coordinator::Coordinator;
 use crate::coordinator::request::{CommandPart, Outcome, Request};
@@ -109,8 +108,11 @@ impl Coordinator {
                 is_command_behind = true;
             } else if !matches!(slot.outcome, Some(Outcome::Failed(_))) {
                 read.latest.complete(floor, now, read.earlier);
-                let this = Some((slot.hash, read.latest));
-                let repeats_last = slot.combination == Combination::Repeated && last == this;
+                // Equal reads of one key take effect together, unless a command has other keys too.
+                let this =
+                    Some((slot.hash, read.latest)).filter(|_| slot.part == CommandPart::Only);
+                let repeats_last =
+                    slot.combination == Combination::Repeated && this.is_some() && last == this;
                 is_behind |= !order.admits(read.latest, continues || repeats_last);
                 last = this;
             }
@@ -129,26 +131,4 @@ pub(in crate::coordinator) fn repeat(slot: &mut Slot) {
     if matches!(slot.next, Next::Done | Next::Deferred(Deferred::NoRoom, _)) {
         slot.leave_out();
     }
-}
-
-/// How many of these requests may run together. A read of several keys may have to be repeated, so it does not run with writes of them.
-pub(in crate::coordinator) fn apart_from_writes(slots: &[&mut Slot]) -> usize {
-    let is_part = |slot: &Slot| slot.part != CommandPart::Only;
-    if !slots.iter().any(|slot| is_part(slot)) || slots.iter().all(|slot| slot.request.is_read()) {
-        return slots.len();
-    }
-    // The earlier keys of its command are not known any more.
-    let has_begun = slots[0].part == CommandPart::Later;
-    let may_change = |write: &Slot, read: &Slot| {
-        is_part(read)
-            && !write.request.is_read()
-            && (has_begun || write.hash == read.hash || is_full_barrier(&write.request))
-    };
-    let collides = |place: &usize| {
-        let slot = &slots[*place];
-        slots[..*place]
-            .iter()
-            .any(|other| may_change(slot, other) || may_change(other, slot))
-    };
-    (0..slots.len()).find(collides).unwrap_or(slots.len())
 }

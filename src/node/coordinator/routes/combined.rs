@@ -5,59 +5,52 @@
 //! own error and its stand-ins.
 
 use super::as_update::AsUpdate;
-use super::transaction::{Together, only_key};
+use super::sets::Sets;
+use super::transaction::Together;
 use super::update::admit;
 use super::write_back::WriteBack;
 use crate::consensus::UpdateError;
-use crate::coordinator::batch::beyond_majority;
 use crate::coordinator::changes::{commands_of, take_outcome, updates_of};
-use crate::coordinator::order::OrderFacts;
 use crate::coordinator::request::{Action, Barrier, Outcome, Request, RequestError};
 use crate::coordinator::slot::Slot;
 use crate::coordinator::{Coordinator, Inner};
 use crate::transactions::Work;
-use quorate_command::{Change, Commands, Reply, Update};
-use quorate_core::model::{LARGE_COLLECTION_BYTES, Level};
+use quorate_command::{Change, Reply};
+use quorate_core::model::{LARGE_COLLECTION_BYTES, lock};
 
-/// Runs the requests on each key as one update.
+/// Runs requests on one key as one update.
 pub(in crate::coordinator) async fn run_fused(coordinator: &Coordinator, slots: &mut [&mut Slot]) {
     let shared = &coordinator.0;
-    // The sort is stable, so the requests on a key keep their order.
-    slots.sort_by(|a, b| a.request.key.cmp(&b.request.key));
-    let mut keys = Vec::from_iter(slots.chunk_by_mut(|a, b| a.request.key == b.request.key));
-    let first_write = |of_key: &[&mut Slot]| plain_writes(of_key).next().cloned();
-    let writes = Vec::from_iter(keys.iter().filter_map(|of_key| first_write(of_key)));
+    let writes = Vec::from_iter(plain_writes(slots).next().cloned());
     WriteBack(shared).collect_hints(&writes).await;
-    let changes = Vec::from_iter(keys.iter().map(|of_key| {
-        let updates = of_key
-            .iter()
-            .flat_map(|slot| updates_of(&slot.request.action));
-        Change::Combined(replies_max(of_key.len()), updates.collect())
-    }));
-    let Ok(admitted) = admit(shared, keys.len(), changes.iter().map(Change::bytes).sum()).await
-    else {
-        return keys.into_iter().flatten().for_each(|slot| slot.leave_out());
+    let updates = slots
+        .iter()
+        .flat_map(|slot| updates_of(&slot.request.action));
+    let change = Change::Combined(replies_max(slots.len()), updates.collect());
+    let Ok(admitted) = admit(shared, 1, change.bytes()).await else {
+        return slots.iter_mut().for_each(|slot| slot.leave_out());
     };
-    let submit = |(of_key, change): (&&mut [&mut Slot], Change)| {
-        shared.updater.submit(&of_key[0].request.key, change)
-    };
-    let all_pending = Vec::from_iter(keys.iter().zip(changes).map(submit));
-    let mut written = Vec::new();
-    for (of_key, pending) in keys.iter_mut().zip(all_pending) {
-        // The requests are counted one by one.
-        let replied = async { pending?.await.unwrap_or(Err(UpdateError::Uncertain)) }.await;
-        written.extend(first_write(of_key).filter(|_| replied.is_ok()));
-        separate(shared, of_key, replied.map_err(RequestError::Update));
-    }
+    let pending = shared.updater.submit(&slots[0].request.key, change);
+    // The requests are counted one by one.
+    let replied = async { pending?.await.unwrap_or(Err(UpdateError::Uncertain)) }.await;
     drop(admitted);
-    WriteBack(shared).leave_hints(&written).await;
+    if replied.is_ok() {
+        WriteBack(shared).leave_hints(&writes).await;
+    }
+    separate(shared, slots, replied.map_err(RequestError::Update));
 }
 
 /// Runs requests as one transaction.
 pub(in crate::coordinator) async fn run_group(coordinator: &Coordinator, slots: &mut [&mut Slot]) {
     let shared = &coordinator.0;
-    let writes = Vec::from_iter(plain_writes(slots).cloned());
+    let writes = Vec::from_iter(plain_writes(slots));
     WriteBack(shared).collect_hints(&writes).await;
+    if coordinator.may_set_together()
+        && let Some(sets) = Sets::of_slots(coordinator, slots)
+        && let Some(replied) = coordinator.run_sets(sets).await
+    {
+        return separate(shared, slots, replied);
+    }
     let together = Together {
         commands: slots
             .iter()
@@ -66,12 +59,18 @@ pub(in crate::coordinator) async fn run_group(coordinator: &Coordinator, slots: 
         watched: Vec::new(),
     };
     let replies_max = replies_max(slots.len());
-    let limit_replies = |work: &mut Work| work.replies_max = Some(replies_max);
-    let ran = coordinator.run_adjusted(together, limit_replies).await;
-    let replied = ran.and_then(|(replied, _)| Ok(replied?));
-    if matches!(replied, Ok(Reply::Array(_))) {
+    let steps = slots[0].steps.into();
+    let adjust = |work: &mut Work| {
+        work.replies_max = Some(replies_max);
+        work.steps = Some(steps);
+    };
+    let ran = coordinator.run_adjusted(together, adjust).await;
+    // A batch leaves its own hints.
+    let needs_hints = matches!(&ran, Ok((Ok(Reply::Array(_)), notes)) if !lock(notes).was_pinned);
+    if needs_hints {
         WriteBack(shared).leave_hints(&writes).await;
     }
+    let replied = ran.and_then(|(replied, _)| Ok(replied?));
     separate(shared, slots, replied);
 }
 
@@ -86,10 +85,7 @@ fn separate(shared: &Inner, slots: &mut [&mut Slot], replied: Result<Reply, Requ
     };
     for slot in slots {
         let request = &slot.request;
-        let is_keyless = matches!(
-            request.barrier(),
-            Some(Barrier::Fence | Barrier::Publish(_))
-        );
+        let is_keyless = matches!(request.barrier(), Some(Barrier::Publish(_)));
         let update = AsUpdate { shared, request };
         if !is_keyless {
             update.count(doubt.is_none());
@@ -124,52 +120,3 @@ fn is_plain_write(request: &Request) -> bool {
 fn replies_max(requests: usize) -> usize {
     requests.clamp(2, 128) * LARGE_COLLECTION_BYTES
 }
-
-impl OrderFacts for Coordinator {
-    fn is_merged(&self, key: &[u8]) -> bool {
-        self.is_mergeable(key)
-    }
-
-    fn may_group(&self) -> bool {
-        let clock = &self.0.node.clock;
-        clock.trust.is_set() && clock.refused_ahead_ms().is_none()
-    }
-
-    fn may_fuse(&self) -> bool {
-        self.may_group() && !self.is_notifying()
-    }
-
-    fn is_one_update(&self, commands: &Commands) -> bool {
-        only_key(commands, &[]).is_some()
-    }
-
-    fn may_combine(&self, request: &Request) -> bool {
-        // One unknown key would fail them all, although a write of it succeeds by itself.
-        let has_voters = |key: &[u8]| {
-            !self.is_mergeable(key)
-                && !self.0.node.is_lent(key)
-                && self.0.node.presence(key, false).has_voters()
-        };
-        let fits = match (&request.action, request.barrier()) {
-            (_, Some(Barrier::Commands(commands))) => {
-                return commands
-                    .iter()
-                    .flat_map(|(database, multi_key)| multi_key.ring_keys(*database))
-                    .all(|key| has_voters(&key));
-            }
-            (_, Some(Barrier::Fence | Barrier::Publish(_))) => return true,
-            (Action::Update(Change::Update(update)), _) => {
-                !matches!(update, Update::Fill(_) | Update::Siblings(_))
-            }
-            (Action::Update(_) | Action::Merge(_), _) => false,
-            _ => {
-                !matches!(request.level, Level::One | Level::All)
-                    && beyond_majority(&self.0, &self.view(), request) == Some(0)
-            }
-        };
-        fits && request.action.bytes() < REQUEST_BYTES_MAX && has_voters(&request.key)
-    }
-}
-
-/// The transfer of a longer request takes more time than its round trips.
-const REQUEST_BYTES_MAX: usize = 8 * LARGE_COLLECTION_BYTES;

@@ -8,6 +8,7 @@ pub(super) mod in_term;
 pub(super) mod lease;
 mod leased_together;
 pub(super) mod merge;
+mod sets;
 pub(super) mod shared;
 pub(super) mod transaction;
 pub(super) mod update;

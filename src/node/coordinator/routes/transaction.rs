@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use super::sets::Sets;
 use crate::admission::{Admitted, of_updates};
 use crate::consensus::UpdateError;
 use crate::coordinator::Coordinator;
@@ -41,9 +42,7 @@ pub(in crate::coordinator) async fn run(
                 .await
                 .map_err(RequestError::Update)
         } else {
-            // A fence only keeps an order.
-            slot.fill(Outcome::Written);
-            continue;
+            unreachable!("only commands and scripts become transactions")
         };
         slot.fill(replied.map_or_else(Outcome::Failed, Outcome::Updated));
     }
@@ -56,7 +55,7 @@ pub(in crate::coordinator) async fn publish(coordinator: &Coordinator, slots: &m
             .iter()
             .filter_map(|slot| match slot.request.barrier()? {
                 Barrier::Publish(message) => Some(message.clone()),
-                Barrier::Fence | Barrier::Commands(_) => None,
+                Barrier::Commands(_) => None,
             }),
     );
     let received = coordinator.broadcast().deliver(&messages).await;
@@ -136,7 +135,7 @@ fn has_more_keys(commands: &Commands, keys_max: usize) -> bool {
     named.any(|key| keys.insert(key) && keys.len() > keys_max)
 }
 
-pub(super) fn only_key(commands: &Commands, watched: &[WatchedKey]) -> Option<Bytes> {
+fn only_key(commands: &Commands, watched: &[WatchedKey]) -> Option<Bytes> {
     let multi_keys = || commands.iter().map(|(_, multi_key)| multi_key);
     let fits = commands.len() <= SLICE_COMMANDS
         // What a witness says holds only while the key is locked.
@@ -174,6 +173,15 @@ impl Coordinator {
         together: Together,
     ) -> BoxFuture<'_, Result<Reply, RequestError>> {
         Box::pin(async move {
+            if together.watched.is_empty()
+                && self.may_set_together()
+                && let Some(sets) = Sets::default().with(self, &together.commands)
+                && let Some(replied) = self.run_sets(sets).await
+            {
+                self.count_route(Route::Transaction, 1);
+                self.0.count_update(&replied.clone().map_err(of_query));
+                return replied;
+            }
             let adjust = |work: &mut Work| work.is_linearizable = level == Level::Linearizable;
             let (reply, _) = self.run_adjusted(together, adjust).await?;
             self.0.count_update(&reply);
@@ -438,6 +446,7 @@ pub(in crate::coordinator) fn of_query(error: RequestError) -> UpdateError {
         | RequestError::TooLong(_)
         | RequestError::ClockRefused(_)
         | RequestError::Unsaved
+        | RequestError::AfterFailure(_)
         | RequestError::DeletedUnknown
         | RequestError::Merge(_) => UpdateError::Unanswered,
     }

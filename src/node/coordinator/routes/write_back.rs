@@ -1,16 +1,19 @@
 //! The route `WriteBack`, and what else plain writes promise beyond consensus, which involves only a majority of the homes: w
 //! acknowledgements, hints for homes that are down, and that earlier hints are taken into account.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
 
 use crate::coordinator::Inner;
 use crate::coordinator::batch::{self, Mode, beyond_majority};
 use crate::coordinator::request::{Action, Request, RequestError};
 use crate::coordinator::retries::Retries;
 use crate::coordinator::slot::{Deferred, Next, Slot, Slots};
-use quorate_core::model::{Level, majority};
+use crate::transactions::RecordWriter;
+use quorate_core::model::{Level, Record, majority};
 use quorate_protocol::{QuorumNotMet, Route};
 
 /// Sends the records of decided writes to all homes. A write whose level needs that fails if too few have taken it.
@@ -30,13 +33,31 @@ pub(in crate::coordinator) async fn run(shared: &Arc<Inner>, slots: &mut [&mut S
     }
 }
 
+impl RecordWriter for Inner {
+    fn write_back(self: Arc<Self>, records: Vec<(Bytes, Record)>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let write = |(key, record)| {
+                let request = Request {
+                    key,
+                    action: Action::Merge(Box::new(record)),
+                    level: Level::Quorum,
+                    is_sloppy: false,
+                };
+                Slot::new(&self.node, request)
+            };
+            let mut writes = Vec::from_iter(records.into_iter().map(write));
+            batch::run(&self, &mut Slots::from_iter(&mut writes), Mode::Ordered, 0).await;
+        })
+    }
+}
+
 /// Moves records between homes and stand-ins.
 #[derive(Clone, Copy)]
 pub(super) struct WriteBack<'a>(pub(super) &'a Arc<Inner>);
 
 impl WriteBack<'_> {
     /// Reads the keys of which a majority of the homes may have missed a sloppy write. That brings it from the stand-ins.
-    pub(super) async fn collect_hints<W: std::borrow::Borrow<Request>>(self, writes: &[W]) {
+    pub(super) async fn collect_hints<W: Borrow<Request>>(self, writes: &[W]) {
         let node = &self.0.node;
         let owed = Arc::clone(&self.0.owed.borrow());
         if owed.is_empty() {
@@ -74,7 +95,7 @@ impl WriteBack<'_> {
     }
 
     /// Writes back the results of those of these writes for which a home is away.
-    pub(super) async fn leave_hints(self, writes: &[Request]) {
+    pub(super) async fn leave_hints<W: Borrow<Request>>(self, writes: &[W]) {
         let node = &self.0.node;
         if writes.is_empty()
             || node
@@ -85,7 +106,7 @@ impl WriteBack<'_> {
             return;
         }
         let takes_hints = |write: &&Request| node.presence(&write.key, true).takes_hints();
-        let missed = Vec::from_iter(writes.iter().filter(takes_hints));
+        let missed = Vec::from_iter(writes.iter().map(W::borrow).filter(takes_hints));
         for some in missed.chunks(WRITTEN_BACK_AT_ONCE) {
             join_all(
                 some.iter()

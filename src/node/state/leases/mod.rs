@@ -20,7 +20,7 @@ use self::waits::RecallWaits;
 use crate::state::watches::Watches;
 use quorate_core::model::{
     Database, HashedKey, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag,
-    Quorum, Stamp, Summary, counters, lock, read_lock, write_lock,
+    Quorum, Stamp, Summary, Version, counters, lock, read_lock, write_lock,
 };
 use quorate_core::wire::CachedMark;
 use quorate_env::Clock;
@@ -299,6 +299,15 @@ impl Leases {
         }
     }
 
+    /// The other homes must stop serving their records of a key below this stamp.
+    fn recall_standing(&self, key: HashedKey<'_>, stamp: Stamp) {
+        let mut grantor = lock(&self.standing.grantor);
+        grantor.recall(key, stamp, self.standing_max());
+        if grantor.has_pushes() {
+            self.wake.notify_one();
+        }
+    }
+
     /// Whether [`Self::is_open`] is false for all keys.
     pub(crate) fn is_calm(&self, clock: impl FnOnce() -> Millis) -> bool {
         !self.watches.has_open()
@@ -432,6 +441,33 @@ impl ChangeObserver for Leases {
         self.watches.on_record(key, before, after);
     }
 
+    fn on_pin(
+        &self,
+        key: HashedKey<'_>,
+        held: &dyn Fn() -> (Option<Summary>, Version),
+        ballot: Version,
+        is_pinned: bool,
+    ) {
+        self.ages.touch(key.hash, || self.now());
+        let is_watched = self.watches.is_active();
+        let is_recalled = is_pinned && self.standing.has_granted.load(Ordering::SeqCst);
+        if is_pinned {
+            self.recall_cached(key.hash);
+        }
+        if is_watched || is_recalled {
+            let (held, newest) = held();
+            // A settled record is on a majority, so one of the pins is above it. With the ballot, the holder would doubt the
+            // record of the batch too.
+            if is_recalled {
+                self.recall_standing(key, Stamp::fresh(newest.next()));
+            }
+            if is_watched {
+                self.watches
+                    .on_pin(key, held, ballot.max(newest.next()), is_pinned);
+            }
+        }
+    }
+
     fn on_change(&self, key: HashedKey<'_>, outdates: Option<Stamp>) {
         self.ages.touch(key.hash, || self.now());
         self.recall_cached(key.hash);
@@ -443,11 +479,7 @@ impl ChangeObserver for Leases {
         if let Some(stamp) = outdates
             && self.standing.has_granted.load(Ordering::SeqCst)
         {
-            let mut grantor = lock(&self.standing.grantor);
-            grantor.recall(key, stamp, self.standing_max());
-            if grantor.has_pushes() {
-                self.wake.notify_one();
-            }
+            self.recall_standing(key, stamp);
         }
     }
 }

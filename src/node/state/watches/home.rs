@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::{Watches, WeakFollower};
-use quorate_core::model::{HashedKey, NodeTag, Summary, lock};
+use quorate_core::model::{HashedKey, NodeTag, Stamp, Summary, Version, lock};
 use quorate_core::wire::{ChangedKey, PrefixPosition, WatchNotice, WatchedState};
 use quorate_protocol::{ALL_KEYS, SESSION_AT_HOME, Uptime, WatchHost, poll_hold};
 
@@ -44,6 +44,29 @@ impl Watches {
             && lock(&self.host).is_watched(key.hash)
         {
             self.with_host(|host, now| host.on_record(key.hash, after, is_change, now));
+        }
+    }
+
+    /// A key was pinned under this ballot, or is no longer. Its watchers take that for a lock, or for an unlock without a write.
+    pub(crate) fn on_pin(
+        &self,
+        key: HashedKey<'_>,
+        held: Option<Summary>,
+        ballot: Version,
+        is_locked: bool,
+    ) {
+        if lock(&self.host).is_watched(key.hash) {
+            let held = held.map_or_default(WatchedState::from);
+            let stamp = Stamp {
+                value: if is_locked { ballot } else { ballot.next() },
+                expiry: held.stamp.content().unwrap_or_default(),
+            };
+            let state = WatchedState {
+                stamp,
+                is_locked,
+                ..held
+            };
+            self.with_host(|host, now| host.on_record(key.hash, Some(state), false, now));
         }
     }
 

@@ -240,6 +240,15 @@ impl StandingGrantor {
         }
     }
 
+    /// The nodes that may serve their records under a session.
+    pub fn nodes(&self, now: Uptime) -> impl Iterator<Item = NodeTag> {
+        let live = self
+            .sessions
+            .iter()
+            .filter(move |session| now < session.until);
+        live.map(|session| session.node)
+    }
+
     /// Whether a recall of a key is open.
     #[must_use]
     pub fn is_open(&self, key_hash: u64, now: Uptime) -> bool {
