@@ -38,6 +38,20 @@ impl Headroom {
         growth as u64 <= self.0[role as usize]
     }
 
+    /// What the homes of a key take. The fullest one decides, except for consumers, which need only a majority: repairs may have
+    /// used up the reserve of a home that was away, and consumers are what frees it.
+    #[must_use]
+    pub fn of_homes(homes: impl Iterator<Item = Self>) -> Self {
+        let consumers = WriteRole::Consumer as usize;
+        let mut homes = Vec::from_iter(homes);
+        homes.sort_unstable_by_key(|home| home.0[consumers]);
+        let mut all = homes.iter().copied().fold(Self::UNLIMITED, Self::least);
+        if let Some(deciding) = homes.get(homes.len().saturating_sub(1) / 2) {
+            all.0[consumers] = deciding.0[consumers];
+        }
+        all
+    }
+
     /// What fits into both of two homes.
     #[must_use]
     pub fn least(self, other: Self) -> Self {

@@ -65,9 +65,9 @@ impl NodeContext {
             } else {
                 Headroom::UNLIMITED
             };
-            homes
-                .filter_map(|home| self.reported_by(*home))
-                .fold(own, Headroom::least)
+            own.least(Headroom::of_homes(homes.map(|home| {
+                self.reported_by(*home).unwrap_or(Headroom::UNLIMITED)
+            })))
         };
         keys.into_iter()
             .take(KEYS_MAX)
