@@ -20,8 +20,6 @@ pub struct HomeSet {
     pub need: u8,
     /// The hash of one of these keys, if possible of one that is written.
     pub witness: u64,
-    /// Whether the batch writes that key.
-    pub is_written: bool,
 }
 
 /// The replies of homes to one request of a coordinator.
@@ -66,10 +64,10 @@ pub enum BatchMemory {
 /// What a home holds of the witness of a home set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Witness {
-    /// The home holds the record of the batch or a newer one, or the batch writes none.
-    Reached,
-    /// The home holds something older.
-    Behind,
+    /// The home holds the record of the batch.
+    Stored,
+    /// The home holds another record, or none.
+    Lacking,
     /// The home is not complete for the witness, or for the decision record.
     Syncing,
     /// The node is no home of the witness.
@@ -181,7 +179,8 @@ impl<'a> BatchPoll<'a> {
     pub fn recovery(&self) -> Recovery {
         let has = |memory| self.replies.values().any(|polled| polled.memory == memory);
         let may_agree = |home| self.memory(home) != Some(BatchMemory::No);
-        if has(BatchMemory::Committed) {
+        let is_stored = |polled: &Polled| polled.witnesses.contains(&Witness::Stored);
+        if has(BatchMemory::Committed) || self.replies.values().any(is_stored) {
             return Recovery::Ended(true);
         }
         if has(BatchMemory::Finished) || !self.sets.iter().all(|set| set.is_majority(may_agree)) {
@@ -201,7 +200,7 @@ impl<'a> BatchPoll<'a> {
     #[must_use]
     pub fn is_orphaned(&self, own: NodeTag, is_up: impl Fn(NodeTag) -> bool) -> bool {
         let is_complete = |place, home| match self.witness(place, home) {
-            Some(witness) => matches!(witness, Witness::Reached | Witness::Behind),
+            Some(witness) => matches!(witness, Witness::Stored | Witness::Lacking),
             None => is_up(home),
         };
         self.sets.iter().enumerate().any(|(place, set)| {
@@ -209,23 +208,18 @@ impl<'a> BatchPoll<'a> {
         })
     }
 
-    /// The vote of a set in which nobody has replied no. If most of its homes have forgotten theirs, the others speak for them.
-    /// If all have, their records do.
+    /// The vote of a set in which nobody has replied no. Homes that have forgotten theirs may have taken it back, so they count
+    /// as no once nobody is left who could show that the batch is stored.
     fn vote_of(&self, place: usize) -> Option<bool> {
         let set = &self.sets[place];
-        let is_yes = |home| self.memory(home) == Some(BatchMemory::Yes);
-        if set.is_majority(is_yes) {
+        if set.is_majority(|home| self.memory(home) == Some(BatchMemory::Yes)) {
             return Some(true);
         }
-        let homes = || set.homes.iter().copied();
-        homes()
-            .all(|home| self.replies.contains_key(&home) || self.gone.contains(&home))
-            .then_some(())?;
-        let shows = |witness| homes().any(|home| self.witness(place, home) == Some(witness));
-        if homes().any(is_yes) || shows(Witness::Reached) {
-            return Some(true);
-        }
-        (!shows(Witness::Syncing)).then(|| !shows(Witness::Behind))
+        let has_answered = |home: &NodeTag| match self.witness(place, *home) {
+            Some(witness) => witness != Witness::Syncing,
+            None => self.gone.contains(home),
+        };
+        set.homes.iter().all(has_answered).then_some(false)
     }
 
     fn memory(&self, home: NodeTag) -> Option<BatchMemory> {
@@ -243,3 +237,94 @@ pub const PINS_SINCE: u32 = 17;
 pub const BATCH_KEYS_MAX: usize = 1_024;
 /// The most bytes of the commands of a batch, and of the values that one home returns for it.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::BatchMemory::{Committed, Finished, Forgotten, No, Yes};
+    use super::Witness::{Lacking, Stored, Syncing};
+    use super::*;
+    use quorate_core::model::{HlcTime, Version};
+
+    /// The homes 0 to 2, and 2 to 4.
+    fn sets() -> [HomeSet; 2] {
+        [0, 2].map(|first| HomeSet {
+            homes: (first..first + 3).map(NodeTag).collect(),
+            need: 2,
+            witness: 0,
+        })
+    }
+
+    fn recovery(replies: &[(u64, BatchMemory, Witness)]) -> Recovery {
+        let sets = sets();
+        let mut poll = BatchPoll::new(&sets, BTreeSet::new());
+        for &(home, memory, witness) in replies {
+            let witnesses = vec![witness; 2];
+            poll.on_reply(NodeTag(home), Polled { memory, witnesses });
+        }
+        poll.recovery()
+    }
+
+    #[test]
+    fn a_batch_needs_a_majority_of_each_set() {
+        let mut tally = BatchTally::default();
+        (0..3).for_each(|home| tally.on_vote(NodeTag(home), BatchVote::Yes));
+        tally.on_vote(NodeTag(3), BatchVote::No);
+        assert!(!tally.has_majority(&sets()) && tally.may_get_majority(&sets()));
+        // A home whose reply is lost may have voted yes, so a poll may still commit the batch.
+        tally.on_vote(NodeTag(4), BatchVote::Unknown);
+        assert!(!tally.may_get_majority(&sets()) && !tally.is_blocked(&sets()));
+        tally.on_vote(NodeTag(4), BatchVote::Yes);
+        assert!(tally.has_majority(&sets()) && !tally.is_unanimous(&sets()));
+        tally.on_vote(NodeTag(4), BatchVote::No);
+        assert!(tally.is_blocked(&sets()));
+    }
+
+    #[test]
+    fn a_batch_builds_only_on_what_a_majority_holds() {
+        let stamp = |time| {
+            let hlc = HlcTime(time);
+            Some(Stamp::fresh(Version {
+                hlc,
+                node: NodeTag(0),
+            }))
+        };
+        let base = |reports: &[Option<Stamp>]| sets()[0].base(reports.iter().copied());
+        assert_eq!(base(&[stamp(1), stamp(2), stamp(2)]), Some(1));
+        assert_eq!(base(&[stamp(1), stamp(1), stamp(2)]), None);
+        assert_eq!(base(&[None, None]), Some(0));
+        assert_eq!(base(&[None, None, stamp(1)]), None);
+    }
+
+    #[test]
+    fn a_poll_commits_only_if_it_finds_nothing_but_yes() {
+        let two = [(1, Yes, Lacking), (2, Yes, Lacking)];
+        let with = |more: &[_]| recovery(&[&two[..], more].concat());
+        assert_eq!(with(&[]), Recovery::Wait);
+        assert_eq!(with(&[(3, Yes, Lacking)]), Recovery::Propose(true));
+        assert_eq!(with(&[(3, No, Lacking)]), Recovery::Propose(false));
+        assert_eq!(
+            with(&[(3, No, Lacking), (4, No, Lacking)]),
+            Recovery::Ended(false)
+        );
+        assert_eq!(
+            with(&[(3, No, Lacking), (4, Committed, Lacking)]),
+            Recovery::Ended(true)
+        );
+        assert_eq!(with(&[(3, Finished, Lacking)]), Recovery::Ended(false));
+    }
+
+    #[test]
+    fn records_speak_for_homes_that_have_forgotten_their_votes() {
+        let forgotten = |last| {
+            let restarted = [
+                (2, Forgotten, Lacking),
+                (3, Forgotten, Lacking),
+                (4, Forgotten, last),
+            ];
+            recovery(&[&[(0, Yes, Lacking), (1, Yes, Lacking)][..], &restarted].concat())
+        };
+        assert_eq!(forgotten(Stored), Recovery::Ended(true));
+        assert_eq!(forgotten(Syncing), Recovery::Wait);
+        assert_eq!(forgotten(Lacking), Recovery::Propose(false));
+    }
+}

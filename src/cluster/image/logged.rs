@@ -190,8 +190,8 @@ impl Restart {
             .saved
             .pins(cuts)
             .inspect_err(|flaw| self.report_log(flaw));
-        for batch in saved.unwrap_or_default() {
-            self.replica.pins.restore(&batch, self.clock.monotonic());
+        for of_run in saved.unwrap_or_default() {
+            self.replica.pins.restore(&of_run, self.clock.monotonic());
         }
     }
 

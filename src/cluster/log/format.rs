@@ -7,7 +7,8 @@
 //!
 //! The label and each header are blocks. The seed is the checksum of the label: it seeds those of the headers, and shows where
 //! a frame begins. A chunk has the [entries](quorate_store::LogEntry) of one group of partitions. The chunk of the group [`PINS`]
-//! has all batches that linger, and replaces the earlier ones. A frame is synced before the next one is written, so only the last one of a segment can be torn.
+//! has the batches that linger, and those that were stored since the last such chunk of its segment.
+//! A frame is synced before the next one is written, so only the last one of a segment can be torn.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -280,7 +281,7 @@ impl<'a> SegmentReader<'a> {
     }
 }
 
-/// The group of the chunk with the encoded list of [saved batches](quorate_node::replica::SavedBatch).
+/// The group of the chunk with encoded [`SavedPins`](quorate_node::replica::SavedPins).
 pub(super) const PINS: u16 = u16::MAX;
 
 const MAGIC: &[u8] = b"QUORATEL";

@@ -9,7 +9,7 @@ use crate::image_file::format::{Flaw, Image, Owner, read_checked};
 use quorate_core::model::{CacheRules, HlcTime, PartitionId, Version, lock};
 use quorate_core::wire::FrameReader;
 use quorate_env::{Disk, LongFile};
-use quorate_node::replica::SavedBatch;
+use quorate_node::replica::SavedPins;
 use quorate_protocol::cut::{Cut, LogEnd};
 use quorate_store::{LogEntry, Store};
 
@@ -149,25 +149,25 @@ impl SavedLog {
         )
     }
 
-    /// The batches that had pinned keys when the runs ended, except those that these cuts have voided.
-    pub(crate) fn pins(&self, cuts: &BTreeSet<Cut>) -> Result<Vec<SavedBatch>, Flaw> {
-        let mut all = Vec::new();
-        for run in &self.runs {
-            let last = run.chunks.get(&PINS).and_then(|chunks| chunks.last());
-            // Each segment begins without any.
-            let Some(chunk) = last.filter(|chunk| chunk.segment == run.last_written) else {
-                continue;
-            };
-            let file = &*run.segments[chunk.segment as usize];
-            let bytes = read_checked(file, chunk.offset, chunk.bytes, chunk.checksum)?;
-            let saved: Vec<SavedBatch> = FrameReader::new(&bytes)
-                .read_own()
-                .map_err(|_| Flaw::Malformed)?;
-            let is_cut =
-                |batch: &SavedBatch| cuts.iter().any(|cut| cut.voids(batch.time(), run.mark));
-            all.extend(saved.into_iter().filter(|batch| !is_cut(batch)));
-        }
-        Ok(all)
+    /// The batches of each run, the oldest run first, except those that these cuts have voided.
+    pub(crate) fn pins(&self, cuts: &BTreeSet<Cut>) -> Result<Vec<SavedPins>, Flaw> {
+        let of_run = |run: &Run| {
+            let mut saved = SavedPins::default();
+            let chunks = run.chunks.get(&PINS).into_iter().flatten();
+            // The first frame of each segment has all that is needed.
+            for chunk in chunks.filter(|chunk| chunk.segment == run.last_written) {
+                let file = &*run.segments[chunk.segment as usize];
+                let bytes = read_checked(file, chunk.offset, chunk.bytes, chunk.checksum)?;
+                saved.follow(
+                    FrameReader::new(&bytes)
+                        .read_own()
+                        .map_err(|_| Flaw::Malformed)?,
+                );
+            }
+            saved.cut(|time| cuts.iter().any(|cut| cut.voids(time, run.mark)));
+            Ok(saved)
+        };
+        self.runs.iter().rev().map(of_run).collect()
     }
 
     /// A key was logged all the time if all of these keep it.

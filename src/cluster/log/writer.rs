@@ -22,7 +22,7 @@ use quorate_core::model::{CacheRules, HlcTime, Millis, NodeTag, PartitionId, loc
 use quorate_core::ring::View;
 use quorate_core::wire::encode;
 use quorate_env::{DiskError, Env};
-use quorate_node::replica::{Replica, SavedBatch};
+use quorate_node::replica::{LoggedPins, Replica};
 use quorate_protocol::cut::{CUT_REACH, Cut};
 use quorate_store::Store;
 
@@ -58,7 +58,7 @@ pub(super) struct Files {
     pub(super) seed: Option<u64>,
     /// As that segment has them.
     facts: Option<Facts>,
-    pins: Vec<SavedBatch>,
+    pins: LoggedPins,
     completed: BTreeSet<PartitionId>,
     cleared: BTreeSet<PartitionId>,
     pub(super) stands_alone: bool,
@@ -357,7 +357,10 @@ impl WriteLog {
             self.begin_segment(files);
         }
         // First: the records of a batch that ends meanwhile must be in one or the other.
-        let pins = self.replica.pins.saved(seal.is_some());
+        let pins = self
+            .replica
+            .pins
+            .take_unsaved(&mut files.pins, seal.is_some());
         let batch = self.store.take_unsaved();
         let mark = self.replica.newest_time(self.env.clock.wall());
         for &partition in &batch.cleared {
@@ -390,7 +393,7 @@ impl WriteLog {
             seal: seal.map(|(_, partitions)| partitions),
         };
         let mut chunks = batch.into_chunks();
-        if files.pins != pins {
+        if let Some(pins) = pins {
             let mut encoded = Vec::new();
             encode(&pins, &mut encoded);
             chunks.push((PINS, vec![encoded.into()]));
@@ -405,7 +408,6 @@ impl WriteLog {
             return self.on_gap(Some(&error));
         }
         files.facts = Some(facts);
-        files.pins = pins;
         self.status.send_modify(|status| {
             status.bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
             status.mark = mark;
@@ -435,7 +437,7 @@ impl WriteLog {
             label: Some(label),
             seed: None,
             facts: None,
-            pins: Vec::new(),
+            pins: LoggedPins::default(),
             ..std::mem::take(files)
         };
         let name = self.segment(files);

@@ -38,7 +38,7 @@ pub use self::pins::Pins;
 pub(crate) use self::room::Followed;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns};
-pub use self::saved_pins::SavedBatch;
+pub use self::saved_pins::{LoggedPins, SavedPins};
 pub use self::seals::Seals;
 pub use self::sizes::CollectionLimit;
 pub(crate) use self::sizes::DECISION_BYTES_MIN;

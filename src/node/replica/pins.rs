@@ -42,7 +42,9 @@ pub(crate) struct PinTable {
     pub(super) open: BTreeMap<u64, OpenBatch>,
     holders: HashMap<TransactionId, u64>,
     last_holder: u64,
-    ended: LruCache<(NodeTag, u16), EndedBatch>,
+    /// In the order in which they have ended.
+    pub(super) ended: LruCache<(NodeTag, u16), EndedBatch>,
+    pub(super) ends: u64,
     /// This home may have voted on batches up to this time, and has forgotten that. `None`: on any.
     forgotten: Option<HlcTime>,
     /// This process has once been complete, so further syncs do not mean that it has forgotten votes.
@@ -93,10 +95,12 @@ pub(crate) struct HeldKey {
 }
 
 #[derive(Debug)]
-struct EndedBatch {
-    number: u64,
-    ballot: HlcTime,
-    is_committed: bool,
+pub(super) struct EndedBatch {
+    pub(super) number: u64,
+    pub(super) ballot: HlcTime,
+    pub(super) is_committed: bool,
+    /// How many batches had ended before.
+    pub(super) place: u64,
 }
 
 impl OpenBatch {
@@ -162,7 +166,7 @@ impl PinTable {
         version.hlc <= self.backed_up
     }
 
-    fn remember(&mut self, id: TransactionId, ballot: Version, is_committed: bool) {
+    pub(super) fn remember(&mut self, id: TransactionId, ballot: HlcTime, is_committed: bool) {
         let slot = (id.coordinator, id.slot);
         if self
             .ended
@@ -173,9 +177,11 @@ impl PinTable {
         }
         let ended = EndedBatch {
             number: id.number,
-            ballot: ballot.hlc,
+            ballot,
             is_committed,
+            place: self.ends,
         };
+        self.ends += 1;
         self.ended.insert(slot, ended);
         if self.ended.len() > ENDED_MAX
             && let Some((_, oldest)) = self.ended.remove_lru()
@@ -194,6 +200,7 @@ impl Pins {
                 holders: HashMap::new(),
                 last_holder: 0,
                 ended: LruCache::new_unbounded(),
+                ends: 0,
                 forgotten: has_synced.then_some(HlcTime(0)),
                 has_synced,
                 backed_up: HlcTime(0),
@@ -254,13 +261,13 @@ impl Pins {
         let Some((holder, batch)) = holder.and_then(|holder| table.open.remove_entry(&holder))
         else {
             return table.memory_of(id, ballot).unwrap_or_else(|| {
-                table.remember(id, ballot, false);
+                table.remember(id, ballot.hlc, false);
                 BatchMemory::No
             });
         };
         let is_committed = is_committed && batch.sets.is_some();
         self.unpin(holder, &batch.keys, is_committed, now);
-        table.remember(id, ballot.max(batch.ballot), is_committed);
+        table.remember(id, ballot.max(batch.ballot).hlc, is_committed);
         drop(table);
         if batch.is_saved {
             self.store.unsaved.touch();

@@ -339,20 +339,19 @@ impl ReplicaService {
         let of_decision = self.partitions.of(self.hasher.hash(&id.decision_key()));
         let is_home = |partition| view.own_homes(partition).contains(&self.self_tag);
         let is_syncing = |partition| is_home(partition) && !replica.has_whole(partition);
-        let is_reached = |held: Stamp| held.value >= version;
+        let is_stored = |held: Stamp| held.value == version;
         if !is_home(partition) {
             Witness::Elsewhere
         } else if is_syncing(partition) || is_syncing(of_decision) {
             Witness::Syncing
-        } else if !set.is_written
-            || replica
-                .store
-                .stamp_by_hash(set.witness)
-                .is_some_and(is_reached)
+        } else if replica
+            .store
+            .stamp_by_hash(set.witness)
+            .is_some_and(is_stored)
         {
-            Witness::Reached
+            Witness::Stored
         } else {
-            Witness::Behind
+            Witness::Lacking
         }
     }
 }

@@ -97,8 +97,8 @@ impl Store {
             return Promised::Refused { by };
         }
         if let Some(by) = held.map(|stamp| stamp.newest()).filter(|by| *by >= ballot) {
-            if by.is_sent_once() {
-                // Holds off further writes, which could otherwise outrun every ballot of this proposer.
+            if by.is_plain() {
+                // Holds off further writes and batches, which could otherwise outrun every ballot of this proposer.
                 group.promises.promise(key.hash, ballot, now.millis());
             }
             return Promised::Refused { by };

@@ -120,7 +120,6 @@ impl Layout {
                     homes: own_homes.to_vec(),
                     need: reach.need,
                     witness: key.hash,
-                    is_written: false,
                 });
             }
         }
@@ -141,9 +140,7 @@ impl Layout {
 
     /// The batch writes the key at this place, so that shows whether a home has stored it.
     pub(super) fn on_written(&mut self, place: usize) {
-        let set = &mut self.sets[self.set_places[place]];
-        set.witness = self.keys[place].hash;
-        set.is_written = true;
+        self.sets[self.set_places[place]].witness = self.keys[place].hash;
     }
 
     /// The hashes of all keys.

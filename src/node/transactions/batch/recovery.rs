@@ -74,9 +74,11 @@ impl Transactions {
         let mut backoff = BACKOFF;
         loop {
             let view = Arc::clone(&node.view.borrow());
+            // For 0.4.0; goes in 0.6.0. A home that was rolled back has forgotten its vote.
+            let is_older = |home| node.versions.is_older(Some(home));
             let homes = voted.sets.iter().flat_map(|set| set.homes.iter().copied());
             let (homes, gone): (BTreeSet<_>, _) =
-                homes.partition(|home| view.member(*home).is_some());
+                homes.partition(|home| view.member(*home).is_some() && !is_older(*home));
             let mut poll = BatchPoll::new(&voted.sets, gone);
             if let Some(is_committed) = self.find_outcome(&service, &voted, homes, &mut poll).await
             {

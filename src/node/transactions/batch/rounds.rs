@@ -70,7 +70,10 @@ impl Round {
         let contact = node.liveness(&self.view, self.begun).contact(home);
         let reply = match &node.service {
             Some(service) if home == node.self_tag => serve_here(service, operation),
-            _ if contact == Contact::Down => ready(HomeReply::Refused).boxed(),
+            // For 0.4.0; goes in 0.6.0. A home that was rolled back has no pins, and would close the connection.
+            _ if contact == Contact::Down || node.versions.is_older(Some(home)) => {
+                ready(HomeReply::Refused).boxed()
+            }
             _ => self.call(home, operation, lane),
         };
         self.prompt
