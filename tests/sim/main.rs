@@ -38,6 +38,7 @@ mod order;
 mod outages;
 mod pages;
 mod patches;
+mod pins;
 mod previous;
 mod purges;
 mod queues;

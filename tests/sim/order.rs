@@ -127,7 +127,7 @@ impl Fault {
     }
 }
 
-/// Lets a proxy fail at moments `step_ms` apart, from the start of an `MSET` or a `DEL` to its end.
+/// Lets a proxy fail at moments `step_ms` apart, from the start of an `MSET`, a `DEL` or a pipeline to its end.
 fn interrupt(seed: u64, step_ms: usize) {
     with_ring(seed, 5, &[], async move |ring| {
         ring.set_delay(1);
@@ -145,8 +145,12 @@ fn interrupt(seed: u64, step_ms: usize) {
             let mut shown = BTreeSet::new();
             for (round, ms) in (0..=15).step_by(step_ms).enumerate() {
                 ring.must(0, &mset("old")).await;
-                let (command, new) =
-                    [(mset("new"), "new"), (format!("DEL {keys}"), "nil")][round % 2].clone();
+                let commands = [
+                    (mset("new"), "new"),
+                    (format!("DEL {keys}"), "nil"),
+                    (repeated("APPEND m# er", 0..KEYS, ";"), "older"),
+                ];
+                let (command, new) = commands[round % 3].clone();
                 let fail = async {
                     sleep(Duration::from_millis(ms)).await;
                     fault.set(&ring, proxy, true);
@@ -164,6 +168,7 @@ fn interrupt(seed: u64, step_ms: usize) {
                 assert!(now() < begun + SECOND / 10, "{case}");
                 let may_be_old = meanwhile == "old" && reply.starts_with('-');
                 assert!(last == new || (last == "old" && may_be_old), "{case}");
+                ring.assert_unpinned().await;
                 shown.insert(meanwhile == new);
             }
             assert_eq!(

@@ -11,6 +11,8 @@ use quorate::cluster::change::requests::RingRequest;
 use quorate::command::Change;
 use quorate::env::SeededRng;
 use quorate::model::{Level, NodeTag, lock};
+use quorate::node::consensus::UpdateError;
+use quorate::node::coordinator::RequestError;
 use quorate::node::coordinator::{Action, Outcome, Request};
 use quorate::ring::Phase;
 use tokio::time::{Instant, sleep};
@@ -200,6 +202,8 @@ async fn send_requests(door: Door, rng: SeededRng, latencies: Latencies) {
         let key = request.key.clone();
         let outcome = door.run(request).await.unwrap();
         let took = match outcome {
+            // A `SET` that meets another write may not learn its fate from a home that has just died.
+            Outcome::Failed(RequestError::Update(UpdateError::Raced)) => RACED,
             Outcome::Failed(_) => Duration::MAX,
             _ => now() - begun,
         };
@@ -251,6 +255,8 @@ const EVENTS: [Event; 5] = [
     Event::Remove,
     Event::Leave,
 ];
+/// Stands for the latency of such a `SET`. It is excused only where a wait for the leases of that home is.
+const RACED: Duration = Duration::from_secs(3_600);
 const NODES: usize = 6;
 const WITH_CLIENTS: usize = 2;
 const CLIENTS: u8 = 16;

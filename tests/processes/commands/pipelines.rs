@@ -1,11 +1,13 @@
 //! The order in which the commands of a pipeline take effect.
 
+use std::mem::DropGuard;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use redis::{Commands, Connection, Pipeline};
-use support::Cluster;
+use support::{Cluster, PATIENCE, eventually, signal, suspend};
 
-use crate::deployed::Deployed;
+use crate::deployed::{Deployed, OTHER_PROXY, PROXY};
 
 /// Sends a pipeline for each round through one node, while `check` runs in a loop through another.
 fn race(
@@ -99,11 +101,10 @@ fn a_script_that_becomes_a_transaction_keeps_its_place() {
 
 #[test]
 #[ignore = "slow: real processes"]
-fn with_strict_order_all_reads_and_writes_keep_their_place() {
-    let cluster = Deployed::own(&["pipeline_order=strict"]);
+fn all_reads_and_writes_keep_their_place() {
+    let cluster = Deployed::shared();
     race(
         &cluster,
-        // With barriers only, the last command would go ahead of the two before it.
         |pipe, round| {
             pipe.incr("a", 1)
                 .set("b", round)
@@ -160,6 +161,63 @@ fn reads_of_one_key_never_go_back_in_time() {
             assert!(lengths.is_sorted(), "{lengths:?}");
         },
     );
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_proxy_that_fails_within_its_batches_leaves_nothing_mixed_or_pinned() {
+    let mut cluster = Deployed::own(&[]);
+    interrupt_batches(&mut cluster, PROXY, OTHER_PROXY, 3);
+}
+
+/// Pauses a proxy so many times and then kills it, while its clients keep writing the same value to several keys.
+pub(crate) fn interrupt_batches(cluster: &mut Cluster, proxy: usize, other: usize, pauses: usize) {
+    const KEYS: [&str; 6] = ["m0", "m1", "m2", "m3", "m4", "m5"];
+    let write = |client: &mut Connection, round: u64| {
+        let mut pipe = redis::pipe();
+        if round.is_multiple_of(2) {
+            pipe.mset(&KEYS.map(|key| (key, round)));
+        } else {
+            KEYS.iter()
+                .fold(pipe.atomic(), |pipe, key| pipe.incr(key, 1));
+        }
+        pipe.exec(client)
+    };
+    let mut reader = cluster.connect(other);
+    let mut is_whole = || {
+        let found: Vec<Option<u64>> = reader.mget(&KEYS).unwrap();
+        assert_eq!(found, [found[0]; KEYS.len()]);
+    };
+    let written = AtomicU64::new(0);
+    thread::scope(|scope| {
+        for mut client in [(); 2].map(|()| cluster.connect(proxy)) {
+            let written = &written;
+            scope.spawn(move || {
+                let mut next = || write(&mut client, written.fetch_add(1, Ordering::Relaxed));
+                while !next().is_err_and(|error| error.is_io_error()) {}
+            });
+        }
+        let pid = cluster.nodes[proxy].pid;
+        // Also after a failure, so that the clients end.
+        let _killed = DropGuard::new((), |()| cluster.kill(proxy));
+        for is_last in (0..=pauses).map(|pause| pause == pauses) {
+            let goal = written.load(Ordering::Relaxed) + 20;
+            eventually("batches go on", PATIENCE, || {
+                written.load(Ordering::Relaxed) >= goal
+            });
+            if !is_last {
+                suspend(pid);
+                is_whole();
+                signal(pid, "-CONT");
+            }
+        }
+    });
+    is_whole();
+    write(&mut cluster.connect(other), 0).unwrap();
+    cluster.restart(proxy);
+    eventually("the proxy is back", PATIENCE, || {
+        cluster.ask(proxy, &["health", "--ready"]).1
+    });
 }
 
 const ROUNDS: u64 = 300;

@@ -10,6 +10,7 @@ use support::{
     Clients, Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, program, skipped,
 };
 
+use crate::commands::pipelines::interrupt_batches;
 use crate::deployed::{self, MEMBER, OTHER_PROXY, PROXY};
 use crate::idle::subscriptions_count_at_once;
 use crate::leases::{call, until_local};
@@ -162,6 +163,33 @@ fn scripts_on_one_busy_key_outlast_a_rollback_and_an_upgrade() {
     let (calls, failures) = load.finish();
     assert_eq!(failures, [""; 0], "of {calls} calls");
     assert_eq!(cluster.connect(0).get("busy"), Ok(calls));
+}
+
+#[test]
+#[ignore = "needs the programs of earlier releases"]
+fn batches_of_an_upgraded_proxy_are_whole_at_each_stage_of_an_upgrade() {
+    if released(PREVIOUS_RELEASE, "quorate").is_none() {
+        return;
+    }
+    let settings = [LOAD_TIMEOUT, "persist=shutdown"];
+    let mut cluster = Cluster::start_dev(6, &["--nodes=4", "--proxies=2"], &settings);
+    let switch = |cluster: &mut Cluster, node: usize, mut program: Command| {
+        replace(cluster, node, &mut program);
+        eventually("it is back", PATIENCE, || cluster.settled());
+    };
+    for member in 0..2 {
+        switch(
+            &mut cluster,
+            member,
+            released(PREVIOUS_RELEASE, "quorate").unwrap(),
+        );
+    }
+    for member in 0..2 {
+        interrupt_batches(&mut cluster, 4, 5, 1);
+        switch(&mut cluster, member, program());
+    }
+    interrupt_batches(&mut cluster, 4, 5, 1);
+    assert!(cluster.metric(5, "quorate_batches_total") > Some(0));
 }
 
 #[test]

@@ -43,7 +43,7 @@ const ROWS: [(&str, Holder, [u128; 2]); 22] = [
         Holder::Nobody,
         [1, 2],
     ),
-    ("MULTI;INCR @;INCR @2;GET @m;EXEC", Holder::Nobody, [2, 4]),
+    ("MULTI;INCR @;INCR @2;GET @m;EXEC", Holder::Nobody, [2, 2]),
     (
         "EVAL redis.call('INCR',KEYS[1])~redis.call('INCR',KEYS[2]) 2 @ @2",
         Holder::Nobody,

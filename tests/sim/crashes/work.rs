@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join4};
 use quorate::env::SeededRng;
 use tokio::time::{Instant, sleep};
 
@@ -39,6 +39,7 @@ impl<'a> Work<'a> {
         for account in 0..ACCOUNTS {
             ring.must(0, &format!("SET a{account} {BALANCE}")).await;
         }
+        ring.must(0, &pair(0)).await;
         sleep(SECOND).await;
         let nothing = || Write {
             value: None,
@@ -69,7 +70,13 @@ impl<'a> Work<'a> {
     pub(super) async fn run(&self) {
         let registers = join_all((0..REGISTERS).map(|register| self.write_register(register)));
         let transfers = join_all((0..3).map(|client| self.transfer(client)));
-        Box::pin(join(join(registers, transfers), self.push_jobs())).await;
+        Box::pin(join4(
+            registers,
+            transfers,
+            self.push_jobs(),
+            self.write_pairs(),
+        ))
+        .await;
     }
 
     /// Returns when it was acknowledged.
@@ -115,6 +122,17 @@ impl<'a> Work<'a> {
             };
             self.send(&commands).await;
             self.pause(30).await;
+        }
+    }
+
+    /// Keeps the sum of two further accounts with `MSET`, and one counter ahead of another with pipelines.
+    async fn write_pairs(&self) {
+        while self.is_running.get() {
+            let part = i64::try_from(self.below(1_000)).unwrap();
+            self.send(&pair(part)).await;
+            let more = ["", ";INCR early;INCR late"][self.below(2)];
+            self.send(&format!("INCR early;INCR late{more}")).await;
+            self.pause(60).await;
         }
     }
 
@@ -210,8 +228,19 @@ impl<'a> Work<'a> {
             return Err(format!("{job:?} is lost; kept until {kept_until:?}"));
         }
         *self.jobs.borrow_mut() = jobs;
+        if !is_whole {
+            self.read(&format!("{};DEL early late", pair(0))).await?;
+        }
+        let counts = self.read("MGET late early").await?;
+        if !counts
+            .split(' ')
+            .map(|count| count.parse().unwrap_or(0))
+            .is_sorted()
+        {
+            return Err(format!("a command has outlasted an earlier one: {counts}"));
+        }
         let mut totals = (0, 0);
-        for account in 0..ACCOUNTS {
+        for account in 0..ACCOUNTS + 2 {
             totals.0 += self
                 .read(&format!("GET a{account}"))
                 .await?
@@ -234,6 +263,11 @@ impl<'a> Work<'a> {
         }
         Ok(())
     }
+}
+
+fn pair(part: i64) -> String {
+    let [one, other] = [BALANCE + part, BALANCE - part];
+    format!("MSET a{ACCOUNTS} {one} a{} {other}", ACCOUNTS + 1)
 }
 
 const REGISTERS: usize = 6;

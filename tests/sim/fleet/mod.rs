@@ -54,8 +54,13 @@ impl Listener {
             .write_all((commands.replace(';', "\r\n") + "\r\n").as_bytes())
             .await
             .unwrap();
+        self.replies(commands.split(';').count()).await
+    }
+
+    /// So many further replies.
+    pub(crate) async fn replies(&mut self, count: usize) -> Vec<String> {
         let mut replies = Vec::new();
-        for _ in commands.split(';') {
+        for _ in 0..count {
             replies.push(self.next().await);
         }
         replies

@@ -338,24 +338,8 @@ impl Network {
     /// Delivers a request and returns the response. Never completes if either is lost.
     async fn carry(&self, from: NodeTag, to: NodeTag, lane: Lane, request: Bytes) -> Bytes {
         let [is_lost, is_unanswered] = self.lock().loses_by_key(from, &request);
-        let delays = {
-            let state = self.lock();
-            state
-                .mishaps
-                .map(|mishaps| mishaps.delays(&request, &state.rng))
-        };
-        let be_late = async |way: usize| {
-            if let Some(delay) = delays
-                .map(|both| both[way])
-                .filter(|delay| !delay.is_zero())
-            {
-                sleep(delay).await;
-            }
-        };
         if !is_lost {
-            be_late(0).await;
             let response = self.carry_any(from, to, lane, request).await;
-            be_late(1).await;
             if !is_unanswered {
                 return response;
             }
@@ -367,7 +351,10 @@ impl Network {
         if let Some(breakage) = self.breakage() {
             crate::broken::offers::on_sent(breakage, self, from, &request);
         }
-        let (mut there, back) = self.lock().delays(from, to);
+        let (mut there, mut back) = self.lock().delays(from, to);
+        let [late_there, late_back] = self.lock().mishaps_of(&request);
+        there += late_there;
+        back += late_back;
         if lane == Lane::Foreground {
             there = self.lock().behind_replies(from, to, &request, there);
         }
@@ -570,6 +557,11 @@ impl Network {
 }
 
 impl State {
+    fn mishaps_of(&self, request: &Bytes) -> [Duration; 2] {
+        self.mishaps
+            .map_or_default(|mishaps| mishaps.delays(request, &self.rng))
+    }
+
     /// Whether a request is lost because of its keys, and whether its response is.
     fn loses_by_key(&self, from: NodeTag, request: &Bytes) -> [bool; 2] {
         if self.lost_keys.is_empty() && self.in_doubt.is_none() {

@@ -115,19 +115,23 @@ impl Entry {
 
     /// Whether it is a `SET` that has met another write while a home was silent.
     pub fn has_raced(&self) -> bool {
-        matches!(&self.reply, Some(Reply::Error(text)) if text.starts_with("UNCERTAIN the write has met another one"))
+        matches!(self.only_reply(), Some(Reply::Error(text)) if text.starts_with("UNCERTAIN the write has met another one"))
     }
 
-    /// Whether a full node or a small limit has refused it as a whole.
-    pub fn has_met_limit(&self) -> bool {
-        let error = match (&self.request, &self.reply) {
+    /// Its reply, or that of the only command of its transaction.
+    fn only_reply(&self) -> Option<&Reply> {
+        match (&self.request, &self.reply) {
             (Request::Exec(calls), Some(Reply::Array(replies))) if calls.len() == 1 => {
                 replies.first()
             }
             (_, reply) => reply.as_ref(),
-        };
+        }
+    }
+
+    /// Whether a full node or a small limit has refused it as a whole.
+    pub fn has_met_limit(&self) -> bool {
         self.has_limits
-            && matches!(error, Some(Reply::Error(text)) if text.starts_with("TOOBIG ") || text.starts_with(OUT_OF_MEMORY))
+            && matches!(self.only_reply(), Some(Reply::Error(text)) if text.starts_with("TOOBIG ") || text.starts_with(OUT_OF_MEMORY))
             && self.request.may_write()
     }
 }
