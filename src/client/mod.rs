@@ -113,7 +113,7 @@ impl Client {
         })
     }
 
-    /// Reads several strings, with one message to each node. As with `MGET`, a value of another type is `None`, and the keys
+    /// Reads several strings, with one message to each node. As with `MGET`, a value of another type is `None`. Unlike there, the keys
     /// are not read at one moment. It does not use the near cache.
     ///
     /// ```no_run

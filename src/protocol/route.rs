@@ -12,7 +12,7 @@ use quorate_core::model::Level;
 /// | `Fused` | mixed requests of a pipeline on one key | they become one update | their own routes |
 /// | `Shared` | a read that repeats an earlier one of its pipeline | it takes the outcome of that one | its own route |
 /// | `Publish` | a message | it goes to the subscribers of all nodes | |
-/// | `Transaction` | commands on several keys | the keys are locked, and changed together | |
+/// | `Transaction` | commands on several keys | the keys are pinned or locked, and changed together | |
 /// | `Merge` | a mergeable value | the states of the homes are merged, and a delta is sent back | |
 /// | `SingleNode` | any other request on a node that is alone | it runs on the store at once | any route below |
 /// | `Update` | an atomic update | the homes decide it by consensus | `Transaction`, for a script |

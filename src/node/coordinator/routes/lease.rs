@@ -51,7 +51,7 @@ pub(in crate::coordinator) async fn run(
     false
 }
 
-/// Takes the moment at which the reads of a wave take effect. Those that leases have answered are looked up again after it, and go
+/// Takes the moment at which the reads of a step take effect. Those that leases have answered are looked up again after it, and go
 /// to their homes if they have changed. Single reads that were all answered in their order need no second look.
 pub(in crate::coordinator) fn look_again(
     coordinator: &Coordinator,
