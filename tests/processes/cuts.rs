@@ -230,14 +230,25 @@ pub(crate) fn run(program: &str, args: &[&str]) -> String {
 
 /// Sends a command for 200 keys, with their numbers in place of `@`.
 fn on_keys(client: &mut Connection, command: &str) -> Vec<RedisResult<Value>> {
-    let mut pipeline = redis::pipe();
-    for key in 0..200 {
-        let command = command.replace('@', &key.to_string());
-        pipeline
-            .add_command(redis::Cmd::new())
-            .arg(Vec::from_iter(command.split(' ')));
+    let mut replies = Vec::new();
+    while replies.len() < 200 {
+        let mut pipeline = redis::pipe();
+        for key in replies.len()..200 {
+            let command = command.replace('@', &key.to_string());
+            pipeline
+                .add_command(redis::Cmd::new())
+                .arg(Vec::from_iter(command.split(' ')));
+        }
+        let more: Vec<RedisResult<Value>> = pipeline.ignore_errors().query(client).unwrap();
+        // Writes behind a failed one were not tried.
+        let was_tried = |reply: &RedisResult<Value>| {
+            !reply
+                .as_ref()
+                .is_err_and(|error| error.to_string().contains("an earlier write"))
+        };
+        replies.extend(more.into_iter().take_while(was_tried));
     }
-    pipeline.ignore_errors().query(client).unwrap()
+    replies
 }
 
 fn bulk(text: &str) -> Value {

@@ -19,6 +19,8 @@ impl FailedWrite {
     /// `None`: a write with this error stops nothing.
     #[must_use]
     pub fn of(error: RequestError) -> Option<Self> {
+        // This write has taken effect.
+        (error != RequestError::DeletedUnknown).then_some(())?;
         match error_text(error).split_once(' ')?.0 {
             "NOQUORUM" | "UNCERTAIN" => Some(Self::NoQuorum),
             "BUSY" => Some(Self::Busy),
