@@ -48,6 +48,13 @@ impl NodeTag {
     pub const fn of_writes_sent_once(self) -> Self {
         Self(self.of_plain_writes().0 | 2)
     }
+
+    /// The tag for this writer's batches that compute their values. They are ordered as plain writes are.
+    #[must_use]
+    pub const fn of_computing_batches(self) -> Self {
+        // So many bits that hardly any other writer has them by chance.
+        Self(self.0 & !0xffff | 0xba7c)
+    }
 }
 
 impl Version {
@@ -55,6 +62,12 @@ impl Version {
     #[must_use]
     pub const fn is_sent_once(self) -> bool {
         self.node.0 == self.node.of_writes_sent_once().0
+    }
+
+    /// Whether this version comes from an update, or from a batch with one.
+    #[must_use]
+    pub const fn is_computed(self) -> bool {
+        !self.is_plain() || self.node.0 == self.node.of_computing_batches().0
     }
 
     /// Whether the writer of this version may still be counting the homes that have accepted it.

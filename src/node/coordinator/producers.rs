@@ -65,12 +65,7 @@ async fn admit<'a>(node: &'a Arc<NodeContext>, slot: &mut Slot) -> Option<Admitt
         slot.fail(OUT_OF_MEMORY);
         return None;
     }
-    replaces.then(|| {
-        node.full_homes
-            .on_the_way
-            .fetch_add(bytes, Ordering::Relaxed);
-        AdmittedWrite(node, bytes)
-    })
+    replaces.then(|| AdmittedWrite::of(node, bytes))
 }
 
 /// Refuses a transaction that frees nothing, if one of its pushes does not fit. Then it needs no locks.
@@ -94,6 +89,14 @@ pub(super) async fn check_transaction(
         }
     }
     Ok(())
+}
+
+impl<'a> AdmittedWrite<'a> {
+    pub(super) fn of(node: &'a NodeContext, bytes: usize) -> Self {
+        let on_the_way = &node.full_homes.on_the_way;
+        on_the_way.fetch_add(bytes, Ordering::Relaxed);
+        Self(node, bytes)
+    }
 }
 
 impl Drop for AdmittedWrite<'_> {

@@ -246,7 +246,7 @@ fn examine(
             written: if is_first { 0 } else { written },
             bucket,
             bytes,
-            is_updated: !is_first && packed.is_value() && !packed.stamp().value.is_plain(),
+            is_updated: !is_first && packed.is_value() && packed.stamp().value.is_computed(),
             has_expiry: !is_first && packed.expires_at().is_some(),
             is_used: slot.uses() > 0,
         };

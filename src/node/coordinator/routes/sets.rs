@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::admission::of_plain;
 use crate::coordinator::Coordinator;
+use crate::coordinator::producers::AdmittedWrite;
 use crate::coordinator::request::{Action, Barrier, RequestError};
 use crate::coordinator::slot::Slot;
 use crate::transactions::KeyWrite;
@@ -35,7 +36,7 @@ impl Sets {
                     });
                 }
                 (_, Some(Barrier::Commands(commands))) => {
-                    sets = sets.with(coordinator, commands)?
+                    sets = sets.with(coordinator, commands)?;
                 }
                 _ => return None,
             }
@@ -92,6 +93,9 @@ impl Coordinator {
         else {
             return Some(Err(RequestError::Overloaded));
         };
+        // Otherwise each command is judged by what it adds.
+        shared.node.all_take(bytes).then_some(())?;
+        let _on_the_way = AdmittedWrite::of(&shared.node, bytes);
         let is_set = shared.transactions.set_together(writes).await;
         shared.writes_ended.fetch_add(1, Ordering::Relaxed);
         match is_set {

@@ -128,7 +128,7 @@ impl Attempt {
         let layout = &self.layout;
         let sets = self.encoded_sets();
         let encoded = EncodedKeys::of(layout.keys.len(), |place, out| {
-            encode(&self.wire_record(place), out)
+            encode(&self.wire_record(place), out);
         });
         let mut round = self.round();
         for (home, places) in &layout.homes {

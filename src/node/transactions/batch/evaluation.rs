@@ -53,11 +53,14 @@ impl CommitGroup<'_> {
         let transactions = self.transactions;
         let now = transactions.0.updater.expiry_time();
         let mut replies = Vec::with_capacity(self.tickets.len());
+        let mut grown = 0;
         while let Some(ticket) = self.tickets.get_mut(replies.len()) {
+            ticket.work.grown_before = grown;
             let basis = Basis::Known(states, &[]);
             let trial = transactions.evaluate(&mut ticket.work, basis, now, ticket.until);
             match trial.await.map_err(|_| Setback::Unfit)?.effect {
                 Effect::Applied(own, changed) => {
+                    grown += changed.growth.bytes();
                     states.merge(*changed);
                     replies.push(Reply::Array(own));
                 }
@@ -195,7 +198,13 @@ impl Attempt {
         {
             return Err(Setback::Unfit);
         }
-        let version = self.transactions.new_version();
+        let mut version = self.transactions.new_version();
+        let is_computed =
+            |(key, state): (&KeyUse, &Option<_>)| state.is_some() && key.access != Access::Set;
+        if self.layout.keys.iter().zip(&written).any(is_computed) {
+            // Eviction spares fresh counters and locks.
+            version.node = version.node.of_computing_batches();
+        }
         self.version = version;
         self.set_records(
             written

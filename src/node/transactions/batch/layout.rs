@@ -45,10 +45,11 @@ pub(super) enum Access {
 }
 
 impl Access {
-    fn of(multi_key: &MultiKeyCommand, wants_events: bool) -> Self {
+    /// `compares`: what a key held matters even if it is replaced, for an event or for the memory that a write adds.
+    fn of(multi_key: &MultiKeyCommand, compares: bool) -> Self {
         if multi_key.is_read() {
             Self::Read
-        } else if multi_key.only_sets() && !wants_events {
+        } else if multi_key.only_sets() && !compares {
             Self::Set
         } else {
             Self::Change
@@ -63,13 +64,16 @@ impl Access {
 impl Layout {
     /// The layout of a group of transactions.
     pub(super) fn of(transactions: &Transactions, works: &[&Work]) -> Option<Self> {
-        let hasher = transactions.0.node.hasher;
-        let uses = uses(works).into_iter().map(|(key, access, need)| KeyUse {
-            hash: hasher.hash(&key),
-            key,
-            access,
-            wants_value: need > Need::Version,
-        });
+        let node = &transactions.0.node;
+        let hasher = node.hasher;
+        let uses = uses(works, node.has_full_member())
+            .into_iter()
+            .map(|(key, access, need)| KeyUse {
+                hash: hasher.hash(&key),
+                key,
+                access,
+                wants_value: need > Need::Version,
+            });
         Self::new(
             transactions,
             uses,
@@ -155,22 +159,22 @@ impl Layout {
 }
 
 /// Each key of these transactions once.
-fn uses(works: &[&Work]) -> Vec<(Bytes, Access, Need)> {
+fn uses(works: &[&Work], has_full_member: bool) -> Vec<(Bytes, Access, Need)> {
     let mut uses = Vec::new();
     for work in works {
-        let wants_events = lock(&work.notes).host.wants_events();
+        let compares = has_full_member || lock(&work.notes).host.wants_events();
         let on_keys = || {
             let commands = work.slices.iter().flatten();
             commands.filter(|(_, multi_key)| multi_key.message().is_none())
         };
-        let mut accesses = on_keys().map(|(_, multi_key)| Access::of(multi_key, wants_events));
+        let mut accesses = on_keys().map(|(_, multi_key)| Access::of(multi_key, compares));
         let first = accesses.next().unwrap_or(Access::Read);
         if accesses.all(|access| access == first) {
             uses.extend(work.needs().map(|(key, need)| (key.clone(), first, need)));
             continue;
         }
         for (database, multi_key) in on_keys() {
-            let access = Access::of(multi_key, wants_events);
+            let access = Access::of(multi_key, compares);
             let with_need = |key| {
                 let need = work.keys.get(&key).copied().unwrap_or(Need::Value);
                 (key, access, need)

@@ -88,12 +88,10 @@ impl Work {
 }
 
 impl Transactions {
-    /// Whether the homes of this ring take pins now. A full one may have to refuse some commands and run others.
+    /// Whether the homes of this ring take pins now.
     pub(crate) fn has_pins(&self) -> bool {
         let node = &self.0.node;
-        node.view.borrow().members().len() > 1
-            && node.versions.all_know(PINS_SINCE)
-            && !node.has_full_member()
+        node.view.borrow().members().len() > 1 && node.versions.all_know(PINS_SINCE)
     }
 }
 

@@ -152,9 +152,9 @@ impl Transactions {
             writes.dedup_by(|a, b| a.key == b.key);
             let result = self.offer_sets(&writes).await;
             self.change_waiting(|waiting| {
-                writes
-                    .iter()
-                    .for_each(|write| _ = waiting.busy.remove(&write.hash))
+                for write in &writes {
+                    waiting.busy.remove(&write.hash);
+                }
             });
             for caller in callers {
                 // The caller may have given up.
