@@ -111,8 +111,7 @@ impl Store {
                 let tombstone = record.ended().to_record();
                 let tombstone = RecordRef::from(&tombstone);
                 let share_after = self.share(hash, tombstone);
-                let after = Held::new(packed.key(), tombstone);
-                self.count(&mut group.total, held, after);
+                self.count(&mut group.total, held, Held::new(packed.key(), tombstone));
                 slot.set_changed(group.slab.replace(slot.place(), tombstone));
                 group.digests.change(at, Some(share), share_after);
                 group.has_aged |= !share_after.is_counted(epoch);

@@ -50,26 +50,21 @@ impl Store {
         let Some(mut group) = self.groups.get_mut(&group_of(key.partition)) else {
             return nothing;
         };
+        let pin = group.pins.of(key.hash);
+        let pinned = pin.map(|pin| pin.ballot.max(expiry.version));
+        let promised = group.promises.of(key.hash);
+        let barring = pinned.or_else(|| promised.filter(|ballot| expiry.version < *ballot));
+        if let Some(by) = barring.map(Stamp::fresh) {
+            return ExpiryChange::Superseded { by };
+        }
         let Group {
             table,
             slab,
             due,
             digests,
-            promises,
-            pins,
             total,
             ..
         } = &mut *group;
-        if let Some(pin) = pins.of(key.hash) {
-            let by = Stamp::fresh(pin.ballot.max(expiry.version));
-            return ExpiryChange::Superseded { by };
-        }
-        if let Some(ballot) = promises.of(key.hash)
-            && expiry.version < ballot
-        {
-            let by = Stamp::fresh(ballot);
-            return ExpiryChange::Superseded { by };
-        }
         let is_key = |slot: &Slot| slab.get(slot.place()).key() == key.bytes;
         let Some(slot) = table.find_mut(table_hash(key.hash), is_key) else {
             return nothing;

@@ -141,13 +141,15 @@ impl MultiKeyCommand {
     /// Each key with its new value, if the command is `MSET` or a `SET` without conditions.
     #[must_use]
     pub fn plain_sets(&self) -> Option<impl Iterator<Item = (&Bytes, PlainSet)>> {
-        let (values, expiry) = match &self.operation {
-            _ if !self.only_sets() => return None,
-            MultiKeyOperation::Set(all) => (&all.values[..], all.expiry),
-            MultiKeyOperation::One(Update::String(StringUpdate::Set(set))) => {
-                (std::slice::from_ref(&set.value), set.expiry)
-            }
-            _ => return None,
+        self.only_sets().then_some(())?;
+        let (values, expiry) = if let MultiKeyOperation::Set(all) = &self.operation {
+            (&all.values[..], all.expiry)
+        } else if let MultiKeyOperation::One(Update::String(StringUpdate::Set(set))) =
+            &self.operation
+        {
+            (std::slice::from_ref(&set.value), set.expiry)
+        } else {
+            return None;
         };
         let expiry = match expiry {
             NewExpiry::At(at) => Some(at),

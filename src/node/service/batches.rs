@@ -124,7 +124,7 @@ impl ReplicaService {
                     encode(&shown(record, wants_value, has_room), &mut states);
                 }
             };
-            let own = Some(pin).filter(|_| !held.is_read);
+            let own = (!held.is_read).then_some(pin);
             let key = held.key.hashed();
             match replica.store.pin(key, own, is_offered, clock, show) {
                 Ok(seen) => held.seen = seen,
@@ -200,7 +200,7 @@ impl ReplicaService {
         self.may_vote(batch, call.version, now)?;
         let clock = replica.clock.read(now.wall).millis();
         let is_unchanged = |held: &HeldKey| {
-            let holder = Some(holder).filter(|_| !held.is_read);
+            let holder = (!held.is_read).then_some(holder);
             let key = held.key.hashed();
             replica
                 .store

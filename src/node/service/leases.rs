@@ -270,12 +270,10 @@ impl ReplicaService {
                     marks.recalls.push((self.self_tag, hash));
                 }
                 // This node has asked the homes in place of the coordinator.
-                Operation::Update(_) => marks.recalls.extend(
-                    waits
-                        .homes_of(hash, now.monotonic)
-                        .into_iter()
-                        .map(|home| (home, hash)),
-                ),
+                Operation::Update(_) => {
+                    let homes = waits.homes_of(hash, now.monotonic).into_iter();
+                    marks.recalls.extend(homes.map(|home| (home, hash)));
+                }
                 _ if is_active && class.role != OperationRole::Other => {
                     // Nobody needs a notice of a key that has opted out.
                     let is_written = operation.changes_record()
@@ -289,12 +287,8 @@ impl ReplicaService {
             return marks;
         }
         marks.own = self.own_marks(caller, &hashes, &reported, now);
-        marks.restarted = unknown.map(|until| {
-            (
-                self.self_tag,
-                (until - now.monotonic).as_millis() as u64 + 1,
-            )
-        });
+        let unknown_ms = unknown.map(|until| (until - now.monotonic).as_millis() as u64 + 1);
+        marks.restarted = unknown_ms.map(|ms| (self.self_tag, ms));
         marks.recalls.sort_unstable();
         marks.recalls.dedup();
         marks

@@ -132,10 +132,8 @@ impl Executor<'_> {
         if matches!(command, Blocking::Replicas(..)) && result == Ok(Reply::integer(all - 1)) {
             self.written.clear();
         }
-        if let Err(error) = result
-            && kind.is_write()
-        {
-            self.on_failed_write(error);
+        if let Some(error) = result.as_ref().err().filter(|_| kind.is_write()) {
+            self.on_failed_write(*error);
         }
         self.output.is_shed |= result == Err(RequestError::Overloaded);
         let reply = result.unwrap_or_else(|error| Reply::Error(self.retry().error(error)));

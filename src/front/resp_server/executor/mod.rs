@@ -371,43 +371,28 @@ impl Executor<'_> {
             }
             return Box::pin(self.run_blocking(command.kind(), blocking)).await;
         }
-        let may_write = command.may_write();
         match command {
             Command::Data(kind, command) => self.run_on_keys(kind, command, bytes).await,
             Command::Session(kind, SessionCommand::Client(ClientCommand::Reply(replies))) => {
                 self.set_replies(kind, replies).await;
             }
             _ if self.plan_keyless(&command) => self.flush_if_full().await,
+            _ if !self.begin_alone(work_alone(&command)).await => return Next::Close,
+            _ if self.refuses_after_failure(command.kind(), command.may_write()) => {}
             Command::Fill(kind, command) => {
-                if !self.begin_alone(WORK_OF_UPDATES).await {
-                    return Next::Close;
-                }
-                if !self.refuses_after_failure(kind, may_write) {
-                    let is_ok = Box::pin(self.run_fill(command)).await;
-                    self.count(kind, is_ok);
-                }
+                let is_ok = Box::pin(self.run_fill(command)).await;
+                self.count(kind, is_ok);
             }
             Command::Ring(kind, command) => {
                 self.written.has_more |= matches!(command, RingCommand::Flush { .. });
-                if !self.begin_alone(WORK_OF_OTHERS).await {
-                    return Next::Close;
-                }
-                if !self.refuses_after_failure(kind, may_write) {
-                    let is_ok = Box::pin(self.run_ring(command)).await;
-                    self.count(kind, is_ok);
-                }
+                let is_ok = Box::pin(self.run_ring(command)).await;
+                self.count(kind, is_ok);
             }
             Command::Server(kind, command) => {
-                if !self.begin_alone(WORK_OF_OTHERS).await {
-                    return Next::Close;
-                }
                 let is_ok = Box::pin(self.run_server(command)).await;
                 self.count(kind, is_ok);
             }
             Command::Session(kind, command) => {
-                if !self.begin_alone(work_of(&command)).await {
-                    return Next::Close;
-                }
                 let (is_ok, next) = Box::pin(self.run_session(command)).await;
                 self.count(kind, is_ok);
                 self.select();
@@ -905,6 +890,15 @@ impl Executor<'_> {
 
     pub(super) fn reply(&mut self) -> Encoder<'_> {
         self.output.encoder(self.session.protocol())
+    }
+}
+
+/// The work of a command that runs outside the plan.
+fn work_alone(command: &Command<'_>) -> usize {
+    match command {
+        Command::Data(..) | Command::Fill(..) => WORK_OF_UPDATES,
+        Command::Ring(..) | Command::Server(..) => WORK_OF_OTHERS,
+        Command::Session(_, command) => work_of(command),
     }
 }
 

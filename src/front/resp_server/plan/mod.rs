@@ -467,13 +467,9 @@ impl Plan {
         let mut queries = std::mem::take(&mut self.queries);
         let mut replies = std::mem::take(&mut self.replies);
         if std::mem::take(&mut self.values) > 0 {
-            output.await_room().await;
             // Their replies may contain the current values.
-            let held = held_by_updates(&steps, &updates, &buffer, coordinator);
-            if held >= LARGE_BYTES {
-                // Boxed because the future is large and rarely needed.
-                Box::pin(output.reserve(held)).await;
-            }
+            let held = || held_by_updates(&steps, &updates, &buffer, coordinator);
+            make_room(output, held).await;
         }
         // Released when the whole plan has run.
         let (room, window, _shares) = self.room_to_run(steps.len());
@@ -553,6 +549,16 @@ impl Plan {
         }
         self.buffer.extend_from_slice(bytes);
         start..self.buffer.len()
+    }
+}
+
+/// Waits until replies of so many bytes may be made.
+async fn make_room(output: &mut Output, bytes: impl FnOnce() -> usize) {
+    output.await_room().await;
+    let bytes = bytes();
+    if bytes >= LARGE_BYTES {
+        // Boxed because the future is large and rarely needed.
+        Box::pin(output.reserve(bytes)).await;
     }
 }
 

@@ -109,8 +109,7 @@ impl Coordinator {
             } else if !matches!(slot.outcome, Some(Outcome::Failed(_))) {
                 read.latest.complete(floor, now, read.earlier);
                 // Equal reads of one key take effect together, unless a command has other keys too.
-                let this =
-                    Some((slot.hash, read.latest)).filter(|_| slot.part == CommandPart::Only);
+                let this = (slot.part == CommandPart::Only).then_some((slot.hash, read.latest));
                 let repeats_last =
                     slot.combination == Combination::Repeated && this.is_some() && last == this;
                 is_behind |= !order.admits(read.latest, continues || repeats_last);
