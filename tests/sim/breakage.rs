@@ -451,26 +451,29 @@ impl Breakage {
         Self::KeeperCountsAsHome,
     ];
 
-    /// Breakages of batches and of the order of reads, which are patches too.
-    pub(crate) const OF_BATCHES: [Self; 28] = [
+    /// Breakages of batches, which are patches too.
+    pub(crate) const OF_BATCHES: [Self; 13] = [
         Self::SharedPins,
         Self::OnePin,
         Self::NewestBase,
         Self::ReadPastPin,
-        Self::WritePastPin,
         Self::UpdatePastPin,
         Self::PinKeepsLeases,
         Self::EarlyDecision,
-        Self::EarlyReads,
         Self::OwnClock,
-        Self::NoDecision,
         Self::MajorityCommits,
         Self::OldOffer,
-        Self::GiveUpSilently,
-        Self::EarlyReuse,
         Self::PinExpires,
         Self::NoAbort,
         Self::AbortUnasked,
+    ];
+
+    /// More of those, and breakages of the order of reads. Each has a scripted case, in this order.
+    pub(crate) const OF_PINS: [Self; 15] = [
+        Self::WritePastPin,
+        Self::NoDecision,
+        Self::GiveUpSilently,
+        Self::EarlyReuse,
         Self::NoSeal,
         Self::RecoverEarly,
         Self::AmnesiaVotes,
@@ -478,9 +481,10 @@ impl Breakage {
         Self::OneLookup,
         Self::NoAge,
         Self::AgeByVersion,
-        Self::AgeIgnoresRecalls,
         Self::TwoYoung,
+        Self::AgeIgnoresRecalls,
         Self::GoOnAfterFailure,
+        Self::EarlyReads,
     ];
 
     /// Breakages of standing grants.

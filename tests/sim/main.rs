@@ -214,6 +214,7 @@ fn one_seed() {
         Family::Merging => seeds::show(merging::run(seed, breakage)),
         Family::Races => seeds::show(races::run(seed, variant)),
         Family::Batches => seeds::show(races::run_batches(seed, variant)),
+        Family::Pins => seeds::show(pins::cases::run(seed)),
         Family::Losses => seeds::show(losses::run(seed, breakage)),
         Family::Fills => seeds::show(fills::run(seed, breakage)),
         Family::Finals => seeds::show(finals::run(seed, breakage)),

@@ -33,6 +33,7 @@ pub(crate) enum Family {
     Stalls,
     Races,
     Batches,
+    Pins,
     Leases,
     Losses,
     Fills,
@@ -51,7 +52,7 @@ pub(crate) enum Family {
 }
 
 impl Family {
-    const ALL: [Self; 25] = [
+    const ALL: [Self; 26] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -62,6 +63,7 @@ impl Family {
         Self::Stalls,
         Self::Races,
         Self::Batches,
+        Self::Pins,
         Self::Leases,
         Self::Losses,
         Self::Fills,
@@ -147,6 +149,7 @@ impl Family {
             Self::Stalls
             | Self::Races
             | Self::Batches
+            | Self::Pins
             | Self::Losses
             | Self::Images
             | Self::Backlogs => true,
@@ -238,6 +241,7 @@ impl Family {
             Self::Transfers => transfers::run(seed, breakage).err(),
             Self::Races => races::run(seed, variant).err(),
             Self::Batches => races::run_batches(seed, variant).err(),
+            Self::Pins => crate::pins::cases::run(seed).err(),
             Self::Fills => crate::fills::run(seed, breakage).err(),
             Self::Leases => crate::leases::run(seed, breakage).err(),
             Self::Losses => crate::losses::run(seed, breakage).err(),

@@ -21,7 +21,8 @@ fn each_breakage_within_nodes_has_a_patch_that_applies() {
         .into_iter()
         .chain(Breakage::OF_LOGS)
         .chain(Breakage::OF_LOANS)
-        .chain(Breakage::OF_BATCHES);
+        .chain(Breakage::OF_BATCHES)
+        .chain(Breakage::OF_PINS);
     assert_eq!(patched, Vec::from_iter(all.map(Some)));
 }
 
@@ -35,4 +36,5 @@ fn patched_breakages_are_noticed() {
     are_noticed_alone(Family::Crashes, Breakage::OF_LOGS);
     are_noticed_alone(Family::StandIns, Breakage::OF_LOANS);
     are_noticed_alone(Family::Batches, Breakage::OF_BATCHES);
+    are_noticed_alone(Family::Pins, Breakage::OF_PINS);
 }

@@ -22,7 +22,7 @@ use quorate::wire::{
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::capacity::Capacities;
-use super::mishaps::Mishaps;
+use super::mishaps::{Hold, Mishaps};
 use crate::breakage::Breakage;
 use crate::broken::{
     Cache, LatestReplies, Sent, Served, broken_call, broken_request, broken_response, broken_serve,
@@ -87,6 +87,7 @@ pub(crate) struct State {
     /// This node gets no replies about the decision records of terms.
     pub(crate) in_doubt: Option<NodeTag>,
     pub(crate) mishaps: Option<Mishaps>,
+    pub(crate) holds: Vec<Hold>,
     /// Requests are never duplicated, as over QUIC.
     is_once: bool,
 }
@@ -153,6 +154,7 @@ impl Network {
             lost_bulk: BTreeSet::new(),
             in_doubt: None,
             mishaps: None,
+            holds: Vec::new(),
             is_once: false,
             calls: None,
             rng: SeededRng::from_seed(seed ^ 0x006e_6574),
@@ -299,6 +301,7 @@ impl Network {
         state.lost_bulk.clear();
         state.in_doubt = None;
         state.mishaps = None;
+        state.holds.clear();
         state.weather = Weather::USUAL;
         for peer in state.peers.values_mut() {
             peer.is_paused = false;
@@ -367,15 +370,12 @@ impl Network {
             .pass([from, to], lane, false, request.len())
             .await;
         sleep(there).await;
+        self.until_released([from, to], &request, false).await;
         self.until_running(to).await;
         if lane == Lane::Bulk && self.lock().is_bulk_lost(from, to) {
             return std::future::pending().await;
         }
-        let request = if self.breakage() == Some(Breakage::RestoreAfterFloorRose) {
-            crate::broken::with_earlier_floors(&request)
-        } else {
-            request
-        };
+        let request = self.as_it_arrives(request);
         let newer = self.newer(to, lane, &request);
         let below = self.below_floor(to, &request);
         let Some(response) = self.serve(from, to, lane, &request).await else {
@@ -396,11 +396,29 @@ impl Network {
             .pass([to, from], lane, true, response.len())
             .await;
         sleep(back).await;
+        self.until_released([from, to], &request, true).await;
         self.until_running(from).await;
         if self.lock().is_lost(to, from) {
             return std::future::pending().await;
         }
         response
+    }
+
+    fn as_it_arrives(&self, request: Bytes) -> Bytes {
+        if self.breakage() == Some(Breakage::RestoreAfterFloorRose) {
+            return crate::broken::with_earlier_floors(&request);
+        }
+        let mishaps = self.lock().mishaps;
+        mishaps
+            .and_then(|mishaps| mishaps.changed(&request))
+            .unwrap_or(request)
+    }
+
+    async fn until_released(&self, link: [NodeTag; 2], request: &Bytes, is_response: bool) {
+        let has_it = |hold: &Hold| hold.has(link, request, is_response);
+        while self.lock().holds.iter().any(has_it) {
+            sleep(Duration::from_millis(1)).await;
+        }
     }
 
     async fn serve(

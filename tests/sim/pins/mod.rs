@@ -1,5 +1,7 @@
 //! Pipelines that write several keys: their round trips, their order, and what failures leave of them.
 
+pub(crate) mod cases;
+
 use std::cell::Cell;
 use std::time::Duration;
 
