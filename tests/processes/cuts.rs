@@ -12,7 +12,7 @@ use support::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, skipped};
 fn a_split_gives_no_wrong_answer() {
     in_namespace("cuts::a_split_gives_no_wrong_answer", || {
         let cluster = Cluster::start(5, &[FEW_PARTITIONS, "cache=none"]);
-        let [smaller, larger] = &mut [0, 2].map(|node| cluster.connect(node));
+        let [smaller, larger] = &mut [0, 2].map(|node| clients(&cluster, node));
         for command in ["SET s@ ann", "SET c@ 100", "SET old@ v"] {
             assert!(
                 on_keys(larger, command).iter().all(Result::is_ok),
@@ -86,7 +86,7 @@ fn the_sides_of_a_split_never_contradict_each_other() {
     const NAME: &str = "cuts::the_sides_of_a_split_never_contradict_each_other";
     in_namespace(NAME, || {
         let cluster = Cluster::start(5, &[FEW_PARTITIONS]);
-        let [smaller, larger] = &mut [0, 2].map(|node| cluster.connect(node));
+        let [smaller, larger] = &mut [0, 2].map(|node| clients(&cluster, node));
         for command in ["SET s@ ann", "SET v@ old", "SET c@ 10", "SET lock@ A EX 8"] {
             assert!(on_keys(larger, command).iter().all(Result::is_ok));
         }
@@ -228,27 +228,19 @@ pub(crate) fn run(program: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Sends a command for 200 keys, with their numbers in place of `@`.
-fn on_keys(client: &mut Connection, command: &str) -> Vec<RedisResult<Value>> {
-    let mut replies = Vec::new();
-    while replies.len() < 200 {
-        let mut pipeline = redis::pipe();
-        for key in replies.len()..200 {
-            let command = command.replace('@', &key.to_string());
-            pipeline
-                .add_command(redis::Cmd::new())
-                .arg(Vec::from_iter(command.split(' ')));
-        }
-        let more: Vec<RedisResult<Value>> = pipeline.ignore_errors().query(client).unwrap();
-        // Writes behind a failed one were not tried.
-        let was_tried = |reply: &RedisResult<Value>| {
-            !reply
-                .as_ref()
-                .is_err_and(|error| error.to_string().contains("an earlier write"))
-        };
-        replies.extend(more.into_iter().take_while(was_tried));
+/// A connection for each of 200 keys. In one pipeline, the first write that fails would stop the others.
+fn clients(cluster: &Cluster, node: usize) -> Vec<Connection> {
+    Vec::from_iter((0..200).map(|_| cluster.connect(node)))
+}
+
+/// Sends a command for all keys at once. `@` stands for the number of the key.
+fn on_keys(clients: &mut [Connection], command: &str) -> Vec<RedisResult<Value>> {
+    for (key, client) in clients.iter_mut().enumerate() {
+        let command = command.replace('@', &key.to_string()) + "\r\n";
+        client.send_packed_command(command.as_bytes()).unwrap();
     }
-    replies
+    let reply = |client: &mut Connection| client.recv_response().unwrap().extract_error();
+    clients.iter_mut().map(reply).collect()
 }
 
 fn bulk(text: &str) -> Value {

@@ -95,7 +95,7 @@ const TOPICS: [(&str, &str); 10] = [
         "Reads and writes",
         "reads read_repairs hedged final cross_zone local lease superseded sloppy incomplete staleness fresh clock siblings",
     ),
-    ("Atomic updates", "update transaction"),
+    ("Atomic updates", "update transaction batches"),
     ("Hints", "hint"),
     ("Repair", "entropy"),
     (
