@@ -5,6 +5,7 @@
 use super::replica::{Replica, State};
 use super::{Answered, ReadOp};
 use quorate_core::model::Record;
+use quorate_core::wire::Refusal;
 
 /// A shorter value takes less memory than the read itself.
 pub(super) const RELEASED_BYTES_MIN: usize = 1024;
@@ -63,10 +64,11 @@ impl ReadOp {
         is_any
     }
 
-    /// Whether an update has prevented a repair, and only late homes could make up for that.
-    pub(super) fn is_left_to_update(&self) -> bool {
+    /// Whether an update, a pin or another ring has taken a home out, and only late homes could make up for that.
+    pub(super) fn is_left_to_caller(&self) -> bool {
         let may_help =
             |r: &Replica| r.is_waited_for() || r.is_being_repaired() || r.is_fetched_from();
-        self.is_contended && self.outcome.is_none() && !self.replicas.iter().any(may_help)
+        let is_prevented = self.is_contended || self.refusal == Some(Refusal::OtherRing);
+        is_prevented && self.outcome.is_none() && !self.replicas.iter().any(may_help)
     }
 }

@@ -599,14 +599,14 @@ impl ReadOp {
                 self.advance(actions);
             } else if self.is_outrun() {
                 self.start_counting(actions);
-            } else if self.is_left_to_update() {
+            } else if self.is_left_to_caller() {
                 self.fail(actions);
             }
             return;
         }
         if disagree {
             self.repair_stale(newest, is_over, actions);
-            if holders < self.plan.need && self.is_left_to_update() {
+            if holders < self.plan.need && self.is_left_to_caller() {
                 return self.fail(actions);
             }
         }
