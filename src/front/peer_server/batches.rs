@@ -24,7 +24,8 @@ impl PeerServer {
             .has_pins()
             .then(|| holder_for(service, frame))??;
         let this = self.this.upgrade()?;
-        let (of_service, of_frame) = (Arc::clone(service), frame.clone());
+        let of_service = Arc::clone(service);
+        let of_frame = frame.clone();
         let frame = frame.clone();
         let serve = move || {
             let mut out = Vec::new();

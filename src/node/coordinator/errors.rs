@@ -6,6 +6,20 @@ use quorate_command::OUT_OF_MEMORY;
 use quorate_core::wire::Refusal;
 use quorate_protocol::{MergeError, QuorumNotMet};
 
+impl FailedWrite {
+    /// `None`: a write with this error stops nothing.
+    #[must_use]
+    pub fn of(error: RequestError) -> Option<Self> {
+        // This write has taken effect.
+        (error != RequestError::DeletedUnknown).then_some(())?;
+        match error_text(error).split_once(' ')?.0 {
+            "NOQUORUM" | "UNCERTAIN" => Some(Self::NoQuorum),
+            "BUSY" => Some(Self::Busy),
+            _ => None,
+        }
+    }
+}
+
 /// The text of an error reply.
 #[must_use]
 pub fn error_text(error: RequestError) -> String {

@@ -37,9 +37,10 @@ use self::batch::Gathering;
 pub use self::errors::error_text;
 pub use self::local::{Local, LocalKey};
 use self::memory_waits::MemoryWaits;
-pub use self::order::FailedWrite;
 use self::order::Moments;
-pub use self::request::{Action, Barrier, CommandPart, Outcome, Request, RequestError};
+pub use self::request::{
+    Action, Barrier, CommandPart, FailedWrite, Outcome, Request, RequestError,
+};
 pub use self::routes::transaction::{Footprint, RingQueries, Together};
 use self::staleness::StalenessMeter;
 use self::stats::RouteCounts;

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::FailedWrite;
 use crate::consensus::UpdateError;
 use quorate_command::{Change, Commands, ExpiryArg, Held, PlainSet, Reply, Script, State, Update};
 use quorate_core::model::{Kind, LargeCollection, Level, Published, Record, Summary};
@@ -47,6 +46,15 @@ impl Request {
             None
         }
     }
+}
+
+/// Why the later writes of a connection are refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailedWrite {
+    /// A write has got `NOQUORUM` or `UNCERTAIN`.
+    NoQuorum,
+    /// A write has got `BUSY`.
+    Busy,
 }
 
 /// Which part of its command a request is.

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 
-use super::order::{FailedWrite, OrderRules, Reread, RingFacts, Schedule, repeat};
+use super::FailedWrite;
+use super::order::{OrderRules, Reread, RingFacts, Schedule, repeat};
 use super::request::{CommandPart, Outcome, Request};
 use super::router::Router;
 use super::routes::shared::SharedReads;

@@ -65,7 +65,7 @@ pub(crate) struct OpenBatch {
     /// The version of the ring in which it was pinned.
     pub(crate) ring: u64,
     pub(crate) keys: Vec<HeldKey>,
-    /// Its encoded home sets, if this home has voted yes.
+    /// The encoded home sets of the batch, if this home has voted yes.
     pub(crate) sets: Option<Bytes>,
     /// When its coordinator last sent something, and for how long that may be silent.
     pub(crate) since: Instant,

@@ -87,6 +87,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -238,8 +239,8 @@ impl Transactions {
     }
 
     /// Resolves when the homes have stored what this node's transactions have committed so far.
-    pub async fn until_stored(&self) {
-        self.0.batch_slots.until_stored().await;
+    pub fn until_stored(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.batch_slots.until_stored())
     }
 
     pub(crate) fn unlocking(&self) -> &Unlocking {

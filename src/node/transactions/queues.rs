@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::batch::{GATHERED_BYTES_MAX, GATHERED_KEYS_MAX};
 use super::work::{Location, Work};
 use crate::consensus::{ReplyTo, UpdateError};
 use crate::trace::{self, Wait};
@@ -328,3 +327,6 @@ impl Drop for KeyClaim {
 const GROUP_BYTES_MAX: usize = 256 * 1024;
 /// So many transactions at the end of a queue probably include the latest transaction of each sender.
 const LATEST: usize = 64;
+/// Callers that are ready at the same time share a batch up to this size. A home serves that in well under a millisecond.
+pub(super) const GATHERED_KEYS_MAX: usize = 512;
+pub(super) const GATHERED_BYTES_MAX: usize = 64 * 1024;

@@ -1,33 +1,12 @@
 //! What follows a write that has failed for lack of a quorum: later writes that were sent without its reply must not take effect.
 //! Otherwise a job's ID could be queued without the job. Errors that Redis has too stop nothing, as in Redis.
 
-use crate::coordinator::request::{Action, Barrier, Request, RequestError};
+use crate::coordinator::Coordinator;
+use crate::coordinator::request::{Action, Barrier, FailedWrite, Request};
 use crate::coordinator::slot::{Next, Slot};
-use crate::coordinator::{Coordinator, error_text};
 use quorate_core::model::Level;
 
-/// Why the later writes of a connection are refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailedWrite {
-    /// A write has got `NOQUORUM` or `UNCERTAIN`.
-    NoQuorum,
-    /// A write has got `BUSY`.
-    Busy,
-}
-
 impl FailedWrite {
-    /// `None`: a write with this error stops nothing.
-    #[must_use]
-    pub fn of(error: RequestError) -> Option<Self> {
-        // This write has taken effect.
-        (error != RequestError::DeletedUnknown).then_some(())?;
-        match error_text(error).split_once(' ')?.0 {
-            "NOQUORUM" | "UNCERTAIN" => Some(Self::NoQuorum),
-            "BUSY" => Some(Self::Busy),
-            _ => None,
-        }
-    }
-
     /// The first failure among requests that have run.
     pub(in crate::coordinator) fn among(slots: &[&mut Slot]) -> Option<Self> {
         let writes = slots

@@ -9,7 +9,6 @@ mod reads;
 mod steps;
 
 pub(super) use self::facts::RingFacts;
-pub use self::failure::FailedWrite;
 pub(super) use self::reads::{Moments, repeat};
 pub(super) use self::steps::Reread;
 use self::steps::first_step;
@@ -126,7 +125,7 @@ fn members<'a, 's>(
     (part_at(0) != CommandPart::Later).then(|| &slots[..count])
 }
 
-/// Those of a transaction that takes pins.
+/// The round trips of a transaction that takes pins.
 const ROUND_TRIPS: u8 = 2;
 /// More steps take longer than any transaction.
 const STEPS_COUNTED: u8 = 17;

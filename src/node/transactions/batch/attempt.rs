@@ -9,7 +9,7 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::Instant;
 
 use super::Setback;
-use super::layout::{Access, Layout};
+use super::layout::{BatchAccess, BatchLayout};
 use super::rounds::{Round, Votes};
 use super::slots::BatchSlot;
 use crate::trace::{self, Wait};
@@ -23,9 +23,9 @@ use quorate_protocol::batch::{BatchTally, BatchVote};
 use quorate_protocol::times::{PIN_PATIENCE_MAX, batch_round_max};
 
 /// A batch from its first request to its release.
-pub(super) struct Attempt {
+pub(super) struct BatchAttempt {
     pub(super) transactions: Transactions,
-    pub(super) layout: Layout,
+    pub(super) layout: BatchLayout,
     pub(super) slot: BatchSlot,
     pub(super) begun: Instant,
     /// The version of the records, once they are known.
@@ -40,10 +40,10 @@ pub(super) struct Attempt {
     patience: Duration,
 }
 
-impl Attempt {
+impl BatchAttempt {
     pub(super) async fn begin(
         transactions: &Transactions,
-        layout: Layout,
+        layout: BatchLayout,
     ) -> Result<Self, Setback> {
         let inner = &transactions.0;
         let slot = inner.batch_slots.take(&inner.node, &layout).await;
@@ -78,7 +78,7 @@ impl Attempt {
             let key = &layout.keys[place];
             let key = BatchKey {
                 key: ByteSlice::new(&key.key),
-                is_read: key.access == Access::Read,
+                is_read: key.access == BatchAccess::Read,
                 wants_value: key.wants_value,
                 record: offers.then(|| self.wire_record(place)).flatten(),
             };

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::Setback;
-use super::attempt::{Attempt, setback_of};
-use super::layout::{Access, KeyUse, Layout};
+use super::attempt::{BatchAttempt, setback_of};
+use super::layout::{BatchAccess, BatchLayout, KeyUse};
 use super::rounds::Votes;
 use crate::service::batches::{is_batched, is_summed_up};
 use crate::transactions::evaluation::{Basis, Effect};
@@ -19,8 +19,8 @@ use quorate_protocol::batch::BATCH_BYTES_MAX;
 
 impl CommitGroup<'_> {
     /// Makes one attempt, and replies if it is committed.
-    pub(super) async fn attempt_pinned(&mut self, layout: Layout) -> Result<(), Setback> {
-        let mut attempt = Attempt::begin(self.transactions, layout).await?;
+    pub(super) async fn attempt_pinned(&mut self, layout: BatchLayout) -> Result<(), Setback> {
+        let mut attempt = BatchAttempt::begin(self.transactions, layout).await?;
         let replies = self.commit_pinned(&mut attempt).await;
         attempt
             .end(replies.as_ref().map(drop).map_err(|setback| *setback))
@@ -29,7 +29,7 @@ impl CommitGroup<'_> {
         Ok(())
     }
 
-    async fn commit_pinned(&mut self, attempt: &mut Attempt) -> Result<Vec<Reply>, Setback> {
+    async fn commit_pinned(&mut self, attempt: &mut BatchAttempt) -> Result<Vec<Reply>, Setback> {
         let pins = attempt.pin(false).await;
         let mut states = States::new(Database::default());
         for (key, state) in attempt.layout.keys.iter().zip(attempt.read(&pins).await?) {
@@ -75,7 +75,7 @@ impl CommitGroup<'_> {
     }
 }
 
-impl Attempt {
+impl BatchAttempt {
     /// The state of each key, by the replies to its pins.
     async fn read(&self, pins: &Votes) -> Result<Vec<State>, Setback> {
         if !pins.tally.has_majority(&self.layout.sets) {
@@ -88,7 +88,7 @@ impl Attempt {
                 .layout
                 .keys
                 .iter()
-                .any(|key| key.access == Access::Read)
+                .any(|key| key.access == BatchAccess::Read)
         {
             let is_aware = |home| is_agreed && pins.tally.is_yes(home);
             self.await_recalls(&pins.tally, is_aware).await;
@@ -130,7 +130,7 @@ impl Attempt {
         let mut is_agreed = true;
         let mut states = Vec::with_capacity(reports.len());
         for (place, (key, reports)) in layout.keys.iter().zip(&reports).enumerate() {
-            if key.access == Access::Set {
+            if key.access == BatchAccess::Set {
                 states.push(State::default());
                 continue;
             }
@@ -200,7 +200,7 @@ impl Attempt {
         }
         let mut version = self.transactions.new_version();
         let is_computed =
-            |(key, state): (&KeyUse, &Option<_>)| state.is_some() && key.access != Access::Set;
+            |(key, state): (&KeyUse, &Option<_>)| state.is_some() && key.access != BatchAccess::Set;
         if self.layout.keys.iter().zip(&written).any(is_computed) {
             // Eviction spares fresh counters and locks.
             version.node = version.node.of_computing_batches();

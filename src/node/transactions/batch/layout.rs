@@ -15,7 +15,7 @@ use quorate_core::wire::pack_hashes;
 use quorate_protocol::batch::HomeSet;
 
 /// Where the keys of a batch are in one ring.
-pub(super) struct Layout {
+pub(super) struct BatchLayout {
     pub(super) view: Arc<View>,
     pub(super) keys: Vec<KeyUse>,
     /// For each key, the place of its home set.
@@ -31,20 +31,20 @@ pub(super) struct Layout {
 pub(super) struct KeyUse {
     pub(super) key: Bytes,
     pub(super) hash: u64,
-    pub(super) access: Access,
+    pub(super) access: BatchAccess,
     pub(super) wants_value: bool,
 }
 
 /// What the commands of a batch do with a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub(super) enum BatchAccess {
     Read,
-    /// They replace it, and nothing depends on what it held.
+    /// The commands replace the key, and nothing depends on what it held.
     Set,
     Change,
 }
 
-impl Access {
+impl BatchAccess {
     /// `compares`: what a key held matters even if it is replaced, for an event or for the memory that a write adds.
     fn of(multi_key: &MultiKeyCommand, compares: bool) -> Self {
         if multi_key.is_read() {
@@ -61,7 +61,7 @@ impl Access {
     }
 }
 
-impl Layout {
+impl BatchLayout {
     /// The layout of a group of transactions.
     pub(super) fn of(transactions: &Transactions, works: &[&Work]) -> Option<Self> {
         let node = &transactions.0.node;
@@ -159,7 +159,7 @@ impl Layout {
 }
 
 /// Each key of these transactions once.
-fn uses(works: &[&Work], has_full_member: bool) -> Vec<(Bytes, Access, Need)> {
+fn uses(works: &[&Work], has_full_member: bool) -> Vec<(Bytes, BatchAccess, Need)> {
     let mut uses = Vec::new();
     for work in works {
         let compares = has_full_member || lock(&work.notes).host.wants_events();
@@ -167,14 +167,14 @@ fn uses(works: &[&Work], has_full_member: bool) -> Vec<(Bytes, Access, Need)> {
             let commands = work.slices.iter().flatten();
             commands.filter(|(_, multi_key)| multi_key.message().is_none())
         };
-        let mut accesses = on_keys().map(|(_, multi_key)| Access::of(multi_key, compares));
-        let first = accesses.next().unwrap_or(Access::Read);
+        let mut accesses = on_keys().map(|(_, multi_key)| BatchAccess::of(multi_key, compares));
+        let first = accesses.next().unwrap_or(BatchAccess::Read);
         if accesses.all(|access| access == first) {
             uses.extend(work.needs().map(|(key, need)| (key.clone(), first, need)));
             continue;
         }
         for (database, multi_key) in on_keys() {
-            let access = Access::of(multi_key, compares);
+            let access = BatchAccess::of(multi_key, compares);
             let with_need = |key| {
                 let need = work.keys.get(&key).copied().unwrap_or(Need::Value);
                 (key, access, need)

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
-use self::layout::Layout;
+use self::layout::BatchLayout;
 pub(crate) use self::sets::KeyWrite;
 pub(super) use self::sets::SetQueue;
 pub(super) use self::slots::BatchSlots;
@@ -103,7 +103,7 @@ impl CommitGroup<'_> {
         let mut setback = Setback::Unfit;
         for conflicts in 0..ATTEMPTS_MAX {
             let works = Vec::from_iter(self.tickets.iter().map(|ticket| &ticket.work));
-            let attempted = match Layout::of(transactions, &works) {
+            let attempted = match BatchLayout::of(transactions, &works) {
                 Some(layout) => self.attempt_pinned(layout).await,
                 None => Err(Setback::Unfit),
             };
@@ -146,11 +146,8 @@ impl CommitGroup<'_> {
     }
 }
 
-/// Callers that are ready at the same time share a batch up to this size. A home serves that in well under a millisecond.
-pub(super) const GATHERED_KEYS_MAX: usize = 512;
-pub(super) const GATHERED_BYTES_MAX: usize = 64 * 1024;
 const ATTEMPTS_MAX: u32 = 3;
 /// A transaction with locks takes about as long as so many steps of a pipeline.
 const STEPS_OF_LOCKS: usize = 4;
-/// The same, if others use its keys.
+/// If others use its keys, a transaction with locks takes about so many steps.
 const STEPS_OF_BUSY_LOCKS: usize = 16;

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use serde_bytes::Bytes as ByteSlice;
 
 use super::Setback;
-use super::attempt::Attempt;
+use super::attempt::BatchAttempt;
 use super::rounds::Round;
 use quorate_core::wire::call::{self, BatchEnd};
 use quorate_net::Lane;
 use quorate_protocol::times::PIN_SAVED_AFTER;
 
-impl Attempt {
+impl BatchAttempt {
     /// Sends the end to the homes that may have pinned keys.
     pub(super) fn unpin(&self, end: BatchEnd) -> Round {
         let mut round = self.round();

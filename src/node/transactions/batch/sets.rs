@@ -11,11 +11,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use super::attempt::Attempt;
-use super::layout::{Access, KeyUse, Layout};
-use super::{GATHERED_BYTES_MAX, GATHERED_KEYS_MAX, Setback};
+use super::Setback;
+use super::attempt::BatchAttempt;
+use super::layout::{BatchAccess, BatchLayout, KeyUse};
 use crate::consensus::UpdateError;
 use crate::transactions::Transactions;
+use crate::transactions::queues::{GATHERED_BYTES_MAX, GATHERED_KEYS_MAX};
 use quorate_command::PlainSet;
 use quorate_core::model::{Body, Record, Spread, lock};
 use quorate_net::LARGE_BYTES;
@@ -168,12 +169,12 @@ impl Transactions {
         let uses = writes.iter().map(|write| KeyUse {
             key: write.key.clone(),
             hash: write.hash,
-            access: Access::Set,
+            access: BatchAccess::Set,
             wants_value: false,
         });
         let bytes = writes.iter().map(|write| write.bytes()).sum();
-        let layout = Layout::new(self, uses, bytes).ok_or(Setback::Unfit)?;
-        let mut attempt = Attempt::begin(self, layout).await?;
+        let layout = BatchLayout::new(self, uses, bytes).ok_or(Setback::Unfit)?;
+        let mut attempt = BatchAttempt::begin(self, layout).await?;
         let version = attempt.version;
         let lead = self.0.node.lead();
         attempt.set_records(writes.iter().map(|write| {

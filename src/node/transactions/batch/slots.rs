@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::layout::Layout;
+use super::layout::BatchLayout;
 use crate::context::NodeContext;
 use quorate_core::model::{MemoryLimit, MemoryShare, NodeTag, TransactionId, lock};
 use quorate_env::{BytePermit, ByteSemaphore};
@@ -38,7 +38,7 @@ struct SlotsState {
 pub(super) struct BatchSlot {
     pub(super) id: TransactionId,
     slots: Arc<BatchSlots>,
-    /// Its number among the committed batches.
+    /// The number of the batch among the committed ones.
     unstored: Option<u64>,
     _memory: BytePermit,
 }
@@ -56,7 +56,7 @@ impl BatchSlots {
     pub(super) async fn take(
         self: &Arc<Self>,
         node: &NodeContext,
-        layout: &Layout,
+        layout: &BatchLayout,
     ) -> Option<BatchSlot> {
         let bytes = BATCH_BYTES + layout.bytes + layout.keys.len() * KEY_BYTES;
         let memory = match self.memory.try_acquire(bytes) {
@@ -82,7 +82,7 @@ impl BatchSlots {
         })
     }
 
-    fn new_slot(&self, node: &NodeContext, layout: &Layout) -> Option<TransactionId> {
+    fn new_slot(&self, node: &NodeContext, layout: &BatchLayout) -> Option<TransactionId> {
         let number = {
             let mut state = lock(&self.state);
             state.named += 1;
@@ -132,7 +132,7 @@ impl BatchSlot {
     }
 
     /// No key needs the pins of the batch any more, so a later one may have its record.
-    pub(super) fn free(self, layout: &Layout) {
+    pub(super) fn free(self, layout: &BatchLayout) {
         let mut state = lock(&self.slots.state);
         if state.ring == layout.view.version() {
             let free = state.free.entry(layout.sets[0].homes.clone()).or_default();
