@@ -59,7 +59,7 @@ impl Transactions {
             (None, None) => return Location::Any,
             // Their groups share their pins, and need no term for that.
             (None, Some(_))
-                if (work.steps.is_some() || work.only_sets())
+                if (work.steps.is_some() || work.reads_no_value())
                     && self.has_pins()
                     && work.suits_pins() =>
             {

@@ -6,6 +6,7 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
@@ -44,6 +45,8 @@ pub(super) struct Queues {
     hasher: KeyHasher,
     open: Mutex<OpenQueues>,
     users: Arc<Users>,
+    /// Callers that are ready at the same time share a batch of up to so many keys.
+    gathered_keys: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -139,9 +142,9 @@ impl Ticket {
 
 impl OpenQueues {
     /// The queue that a batch of this size joins to share its messages. `None`: it begins the next one.
-    fn gather(&mut self, more_keys: usize, more_bytes: usize) -> Option<QueueId> {
+    fn gather(&mut self, more_keys: usize, more_bytes: usize, keys_max: usize) -> Option<QueueId> {
         if let Some((queue, keys, bytes)) = &mut self.gathering
-            && *keys + more_keys <= GATHERED_KEYS_MAX
+            && *keys + more_keys <= keys_max
             && *bytes + more_bytes <= GATHERED_BYTES_MAX
         {
             *keys += more_keys;
@@ -159,7 +162,24 @@ impl Queues {
             hasher,
             open: Mutex::default(),
             users: Arc::default(),
+            gathered_keys: AtomicUsize::new(GATHERED_KEYS_MAX),
         }
+    }
+
+    /// How many keys of different callers a batch may have now.
+    pub(super) fn gathered_keys(&self) -> usize {
+        self.gathered_keys.load(Ordering::Relaxed)
+    }
+
+    /// The homes have replied to the pins of so many keys. One key that others use holds up all callers of a batch, so fewer
+    /// share one while that happens.
+    pub(super) fn on_pinned(&self, keys: usize, has_met_others: bool) {
+        let next = if has_met_others {
+            self.gathered_keys().min(keys / 2)
+        } else {
+            GATHERED_KEYS_MAX.min(self.gathered_keys() + GATHERED_KEYS_STEP)
+        };
+        self.gathered_keys.store(next, Ordering::Relaxed);
     }
 
     /// Adds a transaction. Returns its queue if that is new, and needs a task.
@@ -168,7 +188,7 @@ impl Queues {
         let mut open = lock(&self.open);
         let mut found = self.oldest(&open, &hashes);
         if found.is_none() && ticket.suits_pins && ticket.may_gather {
-            found = open.gather(hashes.len(), ticket.work.bytes);
+            found = open.gather(hashes.len(), ticket.work.bytes, self.gathered_keys());
             ticket.is_gathered = found.is_some();
         }
         open.last.0 += u64::from(found.is_none());
@@ -327,6 +347,7 @@ impl Drop for KeyClaim {
 const GROUP_BYTES_MAX: usize = 256 * 1024;
 /// So many transactions at the end of a queue probably include the latest transaction of each sender.
 const LATEST: usize = 64;
-/// Callers that are ready at the same time share a batch up to this size. A home serves that in well under a millisecond.
-pub(super) const GATHERED_KEYS_MAX: usize = 512;
+/// A home serves a batch of this size in well under a millisecond.
+const GATHERED_KEYS_MAX: usize = 512;
 pub(super) const GATHERED_BYTES_MAX: usize = 64 * 1024;
+const GATHERED_KEYS_STEP: usize = 2;

@@ -104,6 +104,8 @@ impl BatchAttempt {
             );
         }
         round.await_votes(&layout.sets, self.round_end()).await;
+        let queues = &self.transactions.0.queues;
+        queues.on_pinned(layout.keys.len(), round.votes.has_declined);
         let homes = layout.homes.keys().copied();
         self.pinned = homes
             .filter(|home| round.votes.tally.of(*home) != Some(BatchVote::No))

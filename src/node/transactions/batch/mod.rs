@@ -25,7 +25,7 @@ pub(super) use self::sets::SetQueue;
 pub(super) use self::slots::BatchSlots;
 use super::group::CommitGroup;
 use super::queues::Ticket;
-use super::work::Work;
+use super::work::{Need, Work};
 use super::{PAUSE, Transactions};
 use crate::consensus::UpdateError;
 use quorate_command::{Pace, Reply};
@@ -74,11 +74,9 @@ impl Work {
             && !lock(&self.notes).host.wants_reads()
     }
 
-    /// Whether the transaction replaces all its keys, whatever they hold.
-    pub(super) fn only_sets(&self) -> bool {
-        let mut multi_keys = self.slices.iter().flatten().map(|(_, multi_key)| multi_key);
-        multi_keys.all(|multi_key| multi_key.only_sets() || multi_key.message().is_some())
-            && !lock(&self.notes).host.wants_events()
+    /// Whether the transaction only sets, deletes or counts keys.
+    pub(super) fn reads_no_value(&self) -> bool {
+        self.needs().all(|(_, need)| need == Need::Version)
     }
 
     /// Whether the transaction stands for commands that take no longer one by one than with locks.

@@ -16,7 +16,7 @@ use super::attempt::BatchAttempt;
 use super::layout::{BatchAccess, BatchLayout, KeyUse};
 use crate::consensus::UpdateError;
 use crate::transactions::Transactions;
-use crate::transactions::queues::{GATHERED_BYTES_MAX, GATHERED_KEYS_MAX};
+use crate::transactions::queues::GATHERED_BYTES_MAX;
 use quorate_command::PlainSet;
 use quorate_core::model::{Body, Record, Spread, lock};
 use quorate_net::LARGE_BYTES;
@@ -58,7 +58,7 @@ impl KeyWrite {
 
 impl Waiting {
     /// Takes the callers of the next batch. None overtakes an earlier one with one of its keys. Returns whether others could begin too.
-    fn take_ready(&mut self) -> (Vec<Caller>, bool) {
+    fn take_ready(&mut self, keys_max: usize) -> (Vec<Caller>, bool) {
         let mut ready = Vec::new();
         let mut passed = Hashes::default();
         let mut keys = 0;
@@ -76,7 +76,7 @@ impl Waiting {
             }
             keys += caller.writes.len();
             bytes += caller.bytes;
-            if !ready.is_empty() && (keys > GATHERED_KEYS_MAX || bytes > GATHERED_BYTES_MAX) {
+            if !ready.is_empty() && (keys > keys_max || bytes > GATHERED_BYTES_MAX) {
                 break;
             }
             ready.extend(self.callers.remove(place));
@@ -135,7 +135,7 @@ impl Transactions {
             let (callers, has_more) = {
                 let mut waiting = lock(&self.0.sets.0);
                 waiting.has_starter = false;
-                waiting.take_ready()
+                waiting.take_ready(self.0.queues.gathered_keys())
             };
             if has_more {
                 self.change_waiting(|_| {});
@@ -151,7 +151,11 @@ impl Transactions {
             );
             writes.sort_by(|a, b| a.hash.cmp(&b.hash).then_with(|| a.key.cmp(&b.key)));
             writes.dedup_by(|a, b| a.key == b.key);
-            let result = self.offer_sets(&writes).await;
+            let mut result = self.offer_sets(&writes).await;
+            if result == Err(Setback::Conflict) {
+                // Now it is the younger batch, which waits for the other one.
+                result = self.offer_sets(&writes).await;
+            }
             self.change_waiting(|waiting| {
                 for write in &writes {
                     waiting.busy.remove(&write.hash);
