@@ -65,6 +65,7 @@ fn seeds_that_once_found_a_fault_pass() {
     Family::Races.check(81);
     Family::Races.check(178);
     Family::Batches.check(700_137);
+    Family::Batches.check(800_004);
 }
 
 /// What happens to the cluster during the races.

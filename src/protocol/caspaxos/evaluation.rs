@@ -345,7 +345,11 @@ impl Evaluation {
                 .record
                 .as_ref()
                 .map_or(self.on.floor, |record| record.version);
-            if write.may_be_seen && write.tried <= Some(held.max(self.flushed)) {
+            // An update may have built on the copy of a single home, and only the lineage would show that.
+            let known_from = progress.lineage.known_from();
+            let may_be_forgotten = write.tried.is_some_and(|tried| tried.hlc < known_from);
+            let may_be_seen = write.may_be_seen || may_be_forgotten;
+            if may_be_seen && write.tried <= Some(held.max(self.flushed)) {
                 return RACED;
             }
         }
